@@ -415,7 +415,7 @@ mod tests {
             (["off", "older", "older"], Fate::Ends, "an older version is running on servers 2, 3."),
             (["off", "older", "down"], Fate::Unknown, "an older version is running on server 2."),
             (["synced", "failed", "learner"], Fate::Unknown, "this stop may lose the order"),
-            (["off", "off", "full"], Fate::Kept, "not enough disk space to save the state when stopping server 3"),
+            (["off", "off", "full"], Fate::Kept, "not enough disk space for server 3 to save the state at shutdown"),
             (["off", "full", "down"], Fate::Unknown, "not enough disk space"),
             (["off", "full", "full"], Fate::NoRoom, "not enough disk space"),
             (["lost", "lost", "down"], Fate::NoOrder, ""),

@@ -54,7 +54,7 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LimitsError {
     /// A limit is outside the range that the tables support.
-    #[error("{name} = {value} is out of range: {least}..={most}")]
+    #[error("{name} = {value} is out of range; it must be from {least} to {most}")]
     OutOfRange {
         /// The limit.
         name: &'static str,

@@ -278,8 +278,8 @@ impl Lag {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
             return Some(format!(
                 "{cursor} {state}, because most servers' archives cannot store any more transactions. It has \
-                 {transactions} unacknowledged transactions{more}. Check the archives, or let the cursor's reader \
-                 catch up"
+                 {transactions} unacknowledged transactions{more}. Check whether the archives are full or have \
+                 failed, or let the cursor's reader catch up"
             ));
         }
 
@@ -292,7 +292,7 @@ impl Lag {
             format!("{cursor} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
         };
 
-        let or_remove = if cursor.is_named() { "; if its reader is gone for good, remove the cursor" } else { "" };
+        let or_remove = if cursor.is_named() { ". If its reader is gone for good, remove the cursor" } else { "" };
         Some(format!(
             "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota \
              SIZE`{or_remove}"

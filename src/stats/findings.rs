@@ -36,14 +36,14 @@ impl Finding {
     pub const fn what(self) -> &'static str {
         match self {
             Self::NotPermitted => {
-                "an empty state directory, with no permission to start a new order (bootstrap = manual)"
+                "an empty state directory, and had no permission to start a new order (bootstrap = manual)"
             }
             Self::StateMissing => "an empty state directory instead of the one used before",
-            Self::JournalMissing => "the journal missing",
+            Self::JournalMissing => "no journal",
             Self::JournalOutdated => "an outdated journal",
             Self::JournalForeign => "the journal of another server or instance",
             Self::JournalDamaged => "a damaged journal",
-            Self::JournalUnusable => "the journal unusable, and did not start",
+            Self::JournalUnusable => "an unusable journal, and did not start",
         }
     }
 
@@ -52,16 +52,16 @@ impl Finding {
     pub const fn fix(self) -> &'static str {
         match self {
             Self::NotPermitted | Self::StateMissing => {
-                "if this cluster has run before, check that the disk of state_dir is mounted, and restart the server. \
-                 Only if you really want to start over at order number 1: stop all servers, run `ordain new-instance` \
-                 for each, and start them again"
+                "if this cluster has run before, check that the disk that holds state_dir is mounted, and restart the \
+                 server. If you really want to start over at order number 1, stop all servers, run `ordain \
+                 new-instance` for each, and start them again"
             }
             Self::JournalMissing => {
                 "check that journal.dir is correct and that the same disk is mounted there as before, and restart the \
                  server"
             }
             Self::JournalOutdated => {
-                "put the newer journal back, or unmount any disk that is mounted over it. Then restart the server. \
+                "put the latest journal back, or unmount any disk that is mounted over it. Then restart the server. \
                  Never restore a journal from a backup"
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
@@ -78,7 +78,9 @@ impl Finding {
                 "check that the right disk is mounted. If it is not, mount it and restart the server. Restart only \
                  one server at a time",
             ),
-            Self::JournalOutdated | Self::JournalDamaged => Some("check the disk, and see the log"),
+            Self::JournalOutdated | Self::JournalDamaged => {
+                Some("check the journal's disk for errors. The server's log has the details")
+            }
             Self::NotPermitted | Self::JournalUnusable => None,
         }
     }

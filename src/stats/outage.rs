@@ -72,8 +72,8 @@ impl Outage {
             format!("the disk{0} of server{0} {1}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
         };
         match self {
-            Self::Unready => "still writing its instance file or waiting for the cluster time".to_owned(),
-            Self::CatchingUp => "far behind, and receiving a state transfer".to_owned(),
+            Self::Unready => "it is still writing its instance file or waiting for cluster time".to_owned(),
+            Self::CatchingUp => "it is far behind, and is receiving a state transfer".to_owned(),
             Self::NoMajority => "waiting for a majority of the servers".to_owned(),
             Self::NoVotes(servers) => {
                 format!(

@@ -91,7 +91,7 @@ pub enum SyncWait {
 
 /// What a server does during [`SyncWait::Waiting`].
 pub const AWAITS_SYNC: &str =
-    "is waiting for the hosts' clocks to be synchronized after a boot (for at most clock.sync_wait)";
+    "is waiting for the hosts' clocks to be synchronized after a boot (clock.sync_wait limits this wait)";
 
 /// Such as "6.0 s ahead of", if a clock that is `ahead_ns` ahead is wrong.
 fn clock_offset(ahead_ns: i64) -> Option<String> {
@@ -122,8 +122,8 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
 pub fn timestamps_ahead(lead_ns: u64) -> Option<String> {
     (lead_ns > CLOCK_OFFSET_MAX.get()).then(|| {
         format!(
-            "timestamps are {} ahead of cluster time. To let it catch up, they will advance at half speed for another \
-             {}",
+            "timestamps are {} ahead of cluster time. They will advance at half speed for another {}, until cluster \
+             time catches up",
             rough(lead_ns),
             rough(lead_ns.saturating_mul(2))
         )

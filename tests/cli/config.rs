@@ -557,7 +557,7 @@ fn principals_keys_need_a_good_name_and_a_cluster_key() {
     };
     refuse("a b", &["position 1", "A-Z a-z 0-9 . _ -"]);
     refuse("", &["1 to 32 characters"]);
-    refuse(&"x".repeat(33), &["1 to 32 characters, but this has 33"]);
+    refuse(&"x".repeat(33), &["1 to 32 characters, but it has 33"]);
     refused(dir.path(), &["keygen", "--client", "a", "out.key"], 2, &["--config"]);
     refused(
         dir.path(),

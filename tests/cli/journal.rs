@@ -56,7 +56,7 @@ fn a_flipped_bit_a_cut_file_and_a_missing_file_are_damage() {
                 bytes[4096 + 60] ^= 1;
                 fs::write(file, bytes).unwrap();
             },
-            "was synced, but is no longer valid",
+            "was corrupted or lost after it was synced",
         ),
         (|file| File::options().write(true).open(file).unwrap().set_len(5000).unwrap(), "has 5000 bytes"),
         (|file| fs::remove_file(file).unwrap(), "is missing"),

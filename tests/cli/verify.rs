@@ -536,7 +536,7 @@ fn requests_of_another_client_are_contradictions_only_if_there_was_none() {
     for lines in [false, true].map(one_of_two_clients) {
         let (status, text) = said(&lines, None);
         assert!(status == 1 && !text.contains("contradict"), "{text}");
-        assert!(text.contains("not checked   that no number was skipped: the 99 missing"), "{text}");
+        assert!(text.contains("not checked   gaps in the order: the 99 missing"), "{text}");
         assert!(text.contains("\nchecked  ") && text.contains("\norder not verified in full"), "{text}");
         let json: serde_json::Value = serde_json::from_str(&said(&lines, Some("--json")).1).unwrap();
         assert_eq!((&json["contradiction_counts"], &json["verified"]), (&serde_json::json!({}), &false.into()));
@@ -544,7 +544,8 @@ fn requests_of_another_client_are_contradictions_only_if_there_was_none() {
         let (status, text) = said(&lines, Some("--shared"));
         assert!(status == 0 && text.contains("not checked") && text.contains("verified for these requests"), "{text}");
         let (status, text) = said(&lines, Some("--strict"));
-        assert!(status == 1 && text.contains("number_hole: 2..2 missing") && text.contains("contradicted"), "{text}");
+        let gap = "number_hole: order number 2 is missing";
+        assert!(status == 1 && text.contains(gap) && text.contains("contradicted"), "{text}");
     }
 }
 
@@ -568,7 +569,7 @@ fn contradictions_are_found_among_the_requests_of_another_client() {
         ("timestamp: ", |lines| lines[50].order = OrderNo::new(1_000)),
         ("history_wrong: ", |lines| lines[50].order = OrderNo::new(102)),
         ("history_wrong: ", |lines| lines[50].history[0].tx = tx(9_999)),
-        ("an earlier transaction of this participant has the later number", |lines| {
+        ("an earlier transaction of this participant has the higher order number", |lines| {
             lines[99].history[2].order = OrderNo::new(2)
         }),
         ("sequence_hole: ", |lines| lines[99].parts[0].seq = ParticipantSeq::new(200)),
@@ -597,7 +598,7 @@ fn removed_line_is_not_taken_for_another_client() {
     lines.remove(50);
     for flag in [None, Some("--shared")] {
         let (status, text) = said(&lines, flag);
-        assert!(status == 1 && text.contains("number_hole: 51..51 missing"), "{text}");
+        assert!(status == 1 && text.contains("number_hole: order number 51 is missing"), "{text}");
     }
 }
 
@@ -627,7 +628,8 @@ fn command_says_in_one_line_that_there_are_two_orders() {
     let both = command(&[before, after].concat(), &["run.trace"]);
     let text = String::from_utf8_lossy(&both.stdout);
     assert_eq!(both.status.code(), Some(1));
-    assert!(text.ends_with("; `grep 000000000000004d run.trace` prints the lines of one instance\n"), "{text}");
+    let advice = ". To extract the lines of one instance, run `grep 000000000000004d run.trace`\n";
+    assert!(text.ends_with(advice), "{text}");
 }
 
 /// `jq` 1.6 and JavaScript round timestamps, which exceed 2^53: in binary, and again when they print them.

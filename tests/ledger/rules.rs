@@ -275,11 +275,17 @@ fn every_limit_is_in_the_fingerprint_and_checked() {
         assert_ne!(limits.fingerprint(), base.fingerprint(), "{limits:?}");
     }
     let bad = [
-        (Limits { retain_entries: 0, ..base }, "retain_entries = 0 is out of range: 1..=1073741824"),
-        (Limits { retain_parts: 63, ..base }, "retain_parts = 63 is out of range: 64..=1073741824"),
-        (Limits { sessions: 0, ..base }, "sessions = 0 is out of range: 1..=16777216"),
-        (Limits { sessions_per_key: 16_385, ..base }, "sessions_per_key = 16385 is out of range: 1..=16384"),
-        (Limits { participants: (1 << 28) + 1, ..base }, "participants = 268435457 is out of range: 1..=268435456"),
+        (Limits { retain_entries: 0, ..base }, "retain_entries = 0 is out of range; it must be from 1 to 1073741824"),
+        (Limits { retain_parts: 63, ..base }, "retain_parts = 63 is out of range; it must be from 64 to 1073741824"),
+        (Limits { sessions: 0, ..base }, "sessions = 0 is out of range; it must be from 1 to 16777216"),
+        (
+            Limits { sessions_per_key: 16_385, ..base },
+            "sessions_per_key = 16385 is out of range; it must be from 1 to 16384",
+        ),
+        (
+            Limits { participants: (1 << 28) + 1, ..base },
+            "participants = 268435457 is out of range; it must be from 1 to 268435456",
+        ),
     ];
     for (limits, text) in bad {
         assert_eq!(limits.check().unwrap_err().to_string(), text);

@@ -415,7 +415,7 @@ fn a_call_fails_if_a_shard_reads_a_later_verdict_or_one_that_is_not_given() {
 
 #[test]
 fn a_replay_reads_the_same_verdicts_and_stores_the_same_ids() {
-    assert_needed_in(two_shards(1), Fix::KeepVerdictsOutOfIds, "other verdicts", |world| {
+    assert_needed_in(two_shards(1), Fix::KeepVerdictsOutOfIds, "different verdicts", |world| {
         // So the second shard has to wait for the verdict, which it finds at once in the replay.
         world.replicas[0].process.pause(world.cluster.now + 60 * MS);
         let priced = Transfer { has_verdicts: true, ..transfer(world, Kind::Sound, &[SHARD, OTHER]) };

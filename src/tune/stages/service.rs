@@ -34,7 +34,7 @@ impl Checker<'_> {
             "SystemCallFilter=bpf capset",
         ];
         if self.profile.af_xdp {
-            let effect = "expected without this tuning: servers cannot bypass the kernel's network stack (engine.path)";
+            let effect = "without this tuning, servers cannot bypass the kernel's network stack (engine.path)";
             self.check_drop_in("af_xdp", RIGHTS_DROP_IN, &lines.map(str::to_owned), effect, "ordain@.service");
         }
     }
@@ -63,7 +63,7 @@ impl Checker<'_> {
             lines.extend(["PrivateDevices=no", "DeviceAllow=char-ptp r"].map(str::to_owned));
         }
         if !lines.is_empty() {
-            let effect = "expected without this tuning: servers have the default resource limits and normal \
+            let effect = "without this tuning, servers have the default resource limits and normal \
                 priority, and are not pinned to processors";
             self.check_drop_in(STAGE, DROP_IN, &lines, effect, "ordain@.service");
         }
@@ -74,7 +74,7 @@ impl Checker<'_> {
         let Some(CommandLine { path, passes_tuning }) = self.operators_command_line() else { return };
         if !passes_tuning {
             let values = Values { is: "ExecStart= without $ORDAIN_TUNING".to_owned(), want: "with it".to_owned() };
-            let effect = "expected without this tuning: servers are not pinned to their processors, and run at normal \
+            let effect = "without this tuning, servers are not pinned to their processors, and run at normal \
                 priority";
             let fix = "add $ORDAIN_TUNING after `--id %i`, then run: systemctl daemon-reload".to_owned();
             self.add_finding(STAGE, &path, values, CheckOutcome::ByHand, effect, fix);

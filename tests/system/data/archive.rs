@@ -191,7 +191,7 @@ fn a_hole_is_told_with_its_numbers_also_after_a_restart_until_its_files_are_back
     wait_status(&cluster, 1, |it| it["archive"]["hole"]["first"] == first_in(&files[1]));
     cluster.wait_log(1, &words);
     fs::rename(&moved, &files[1]).unwrap();
-    cluster.wait_log(1, "the archives no longer have a gap in common");
+    cluster.wait_log(1, "the gap that affected all archives is gone");
     wait_status(&cluster, 1, |it| it["archive"]["hole"].is_null());
 }
 
@@ -224,7 +224,7 @@ fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
         assert_eq!(retried.unwrap().order, place.order);
     }
     assert_brings(&mut subscribe(&cluster), &places);
-    run(&cluster, "stop --all --config ordain.toml", 0, "keep archive.dir of server 3");
+    run(&cluster, "stop --all --config ordain.toml", 0, "keep archive.dir on server 3");
 }
 
 #[ignore = "long"]
@@ -551,7 +551,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     let oldest = named("archive").into_iter().min().unwrap();
     let name = oldest.file_name().unwrap().to_str().unwrap();
     fs::write(short.join(format!("{name}.gz")), "").unwrap();
-    run(&cluster, "journal check copies/short", 0, ".gz, are skipped");
+    run(&cluster, "journal check copies/short", 0, ".gz); decompress");
     std::os::unix::fs::symlink("nowhere", short.join(name)).unwrap();
     run(&cluster, "journal check copies/short", 2, &format!("{name}: No such file"));
     fs::remove_dir_all(short).unwrap();
@@ -573,7 +573,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     run(&cluster, "restore nested --config ordain.toml", 2, "8000");
     let restore = format!("restore copies --config ordain.toml --yes {}", places[0].instance);
     run(&cluster, &format!("{restore} --to 1000 --out early"), 0, "after number 1000");
-    run(&cluster, &format!("{restore} --to 1000 --out early"), 2, "it is done");
+    run(&cluster, &format!("{restore} --to 1000 --out early"), 2, "nothing left to write");
     run(&cluster, &format!("{restore} --out early"), 2, "OUT OF DATE");
     run(&cluster, "restore copies early --config ordain.toml", 2, "has ended, add --yes");
     run(&cluster, &format!("{restore} --to 2000"), 0, "after number 2000");

@@ -126,7 +126,7 @@ fn beyond_its_quota_only_its_own_transactions_are_refused_until_somebody_acts() 
     let cluster = Cluster::start_with(3, &[&SMALL[..], &[STEADY]].concat());
     let mut client = connect(&cluster);
     let mut numbers = 1..;
-    expect(&cluster, "add 7 --quota 16KiB", 0, "kept from sequence number 1 on; 0 bytes of 16 KiB");
+    expect(&cluster, "add 7 --quota 16KiB", 0, "kept from sequence number 1 onward; 0 bytes of 16 KiB");
     expect(&cluster, "add 8 --quota 512KiB", 0, "participant 8 is registered");
     let last = std::cell::Cell::new(0);
     for (fix, says) in [("ack 7 10", "number 11 on"), ("add 7 --quota 32KiB", "of 32 KiB"), ("remove 7", "no longer")] {

@@ -302,7 +302,7 @@ fn a_host_without_a_time_service_starts_after_the_wait_and_says_so() {
     let mut cluster = Cluster::prepare(1, &["clock.sync_wait=1s"]);
     spawn_all_with(&mut cluster, &UNSYNCHRONISED);
     cluster.wait_ready();
-    cluster.wait_log(1, "although this host's clock is not known to be synchronised");
+    cluster.wait_log(1, "this host's clock may not be synchronized, but cluster time started");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
     cluster.run("stop --all").printed();
     cluster.assert_all_end();
     spawn_all_with(&mut cluster, &[]);
-    let warning = "timestamps are 2.0 hours ahead of cluster time. To let it catch up, they will advance at half \
+    let warning = "timestamps are 2.0 hours ahead of cluster time. They will advance at half \
         speed for another 4.0 hours";
     let line = wait_for_warning(&cluster, warning);
     assert!(!line.contains("wall clock"), "{line}");

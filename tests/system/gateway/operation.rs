@@ -68,7 +68,7 @@ fn a_gateway_that_cannot_start_says_how_to_fix_that() {
     for (flags, words) in [
         (good.clone(), "cannot use the cluster key"),
         (format!("{good} --key {}", path("cluster.key")), "keygen --client"),
-        (format!("{key} --secret-file {}", path("missing")), "no such file. To make a secret, run"),
+        (format!("{key} --secret-file {}", path("missing")), "no such file. To generate a new secret, run"),
         (format!("{key} --secret-file {}", path("exposed")), "chmod 600"),
         (format!("{key} --secret-file {}", path("short")), "needs at least 16"),
         (format!("{key} {good} --listen {}", taken.local_addr().unwrap()), "choose another port with --listen"),

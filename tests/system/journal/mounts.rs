@@ -49,7 +49,7 @@ fn journals_that_are_mounted_late_survive_the_restart() {
             exchange(&journal_dir(&cluster, id));
         }
         cluster.spawn_all();
-        wait_verdict(&cluster, "does not order transactions: servers 1, 2 found the journal missing");
+        wait_verdict(&cluster, "does not order transactions: servers 1, 2 found no journal");
         cluster.wait_log(3, "is lost");
         for id in 1..=2 {
             exchange(&journal_dir(&cluster, id));
@@ -74,7 +74,7 @@ fn a_stop_saves_over_an_older_journal_that_was_mounted_meanwhile_and_keeps_it() 
         cluster.spawn(id, &[]);
         wait_all_durable(&cluster);
     }
-    wait_verdict(&cluster, "servers 1, 2, 3 found the journal missing at startup, and rejoined");
+    wait_verdict(&cluster, "servers 1, 2, 3 found no journal at startup, and rejoined");
     assert_orders(&cluster, 2);
     for id in cluster.ids() {
         exchange(&journal_dir(&cluster, id));

@@ -271,7 +271,8 @@ fn calls_without_a_result_are_in_the_report_the_log_and_the_targets() {
     let Run { status, report, said } = service.serve(&cluster, &flags);
     assert_eq!((status, count(&report["ordered"]), count(&report["unanswered"])), (Some(1), 100, 50), "{said}");
     assert_eq!(report["workload"]["incomplete"], json!({"no_result": 50}));
-    assert!(said.contains("50 of 150 requests got an order number, but had no result in time"), "{said}");
+    let warning = "50 of 150 requests got an order number, but their results did not arrive in time";
+    assert!(said.contains(warning), "{said}");
     assert!(said.contains("--target-p99 was missed"), "{said}");
     let shown = cluster.command("hist show --json run.hlog").output().unwrap();
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
@@ -283,7 +284,8 @@ fn load_names_a_service_that_is_absent_and_makes_no_call() {
     let cluster = Cluster::start_with(1, &SETTINGS);
     let Run { status, report, said } = run(load(&cluster), &format!("{BRIEF} --timeout 1s --service 7 --data-bytes 1"));
     assert_eq!((status, count(&report["offered"])), (Some(69), 0), "{said}");
-    assert!(said.contains("no replica of service 7 answers. Check the service's id, and start a replica"), "{said}");
+    let expected = "no replica of service 7 is responding. Check the service's id, and start a replica";
+    assert!(said.contains(expected), "{said}");
 }
 
 #[test]

@@ -124,7 +124,7 @@ fn empty_choice_is_refused_with_what_there_is() {
         tags ring, order";
     for command in ["show", "plot", "merge -o out"] {
         folder.refused(&format!("hist {command} --tag order,oder server"), &["--tag oder: no row has this tag", there]);
-        folder.refused(&format!("hist {command} --from 1m server"), &["no row has its midpoint between", there]);
+        folder.refused(&format!("hist {command} --from 1m server"), &["no row falls between --from and", there]);
     }
     folder.refused("hist show --from 5 --to 5 server", &["--from is not before --to"]);
     folder.refused("hist show --from 12:00 server", &["no row", there]);
@@ -194,7 +194,7 @@ fn every_mark_is_named_and_no_name_covers_another() {
     assert!(free_from <= 1_000 && next == events.len() + 1);
     let second = texts.iter().find(|(.., words)| words.starts_with("2: 0.001 s, change 1 W")).unwrap().2;
     assert!(second.ends_with('…') && second.matches('W').count() < 80, "{second}");
-    assert!(picture.contains("and 38 more from 4.555 s on"));
+    assert!(picture.contains("and 38 more, starting at 4.555 s"));
 }
 
 /// 70 values of 1,000 and 7 of 5,000 as words of `bytes`, in a histogram of three digits.
@@ -284,7 +284,7 @@ fn endless_input_is_refused_by_every_command() {
     let folder = Folder::with(&[]);
     fs::File::create(folder.0.path().join("huge")).unwrap().set_len(1 << 40).unwrap();
     for file in ["/dev/zero", "./huge"] {
-        folder.refused(&format!("verify {file}"), &[file, ":1: no line ending within 4 MiB"]);
+        folder.refused(&format!("verify {file}"), &[file, ":1: the line is too long (4 MiB or more)"]);
         for command in ["hist show", "hist plot", "hist merge -o out"] {
             folder.refused(&format!("{command} {file}"), &[file, ":1: found NUL bytes and no line break"]);
         }

@@ -99,17 +99,12 @@ fn diff_fails_if_a_later_run_lost_a_request() {
         ("good hung", 1, "slower", "the later runs lost 1,000 of 1,500 requests (30 refused, 970 unanswered)"),
         ("good one-lost", 1, "slower", "lost 1 of 1,000 requests"),
         ("good killed", 1, "slower", "400 unanswered"),
-        ("brief dead", 1, "slower", "the earlier ones lost none"),
-        ("old hung", 1, "slower", "the earlier ones did not record lost requests"),
-        ("hung hung-too", 1, "cannot_tell", "the earlier ones lost 1,000 of 1,500"),
-        ("hung good", 0, "cannot_tell", "the later ones lost none"),
+        ("brief dead", 1, "slower", "the earlier runs lost no requests"),
+        ("old hung", 1, "slower", "the earlier runs did not record lost requests"),
+        ("hung hung-too", 1, "cannot_tell", "the earlier runs lost 1,000 of 1,500"),
+        ("hung good", 0, "cannot_tell", "the later runs lost no requests"),
         ("good old", 0, "cannot_tell", "old: requests without an answer are not counted"),
-        (
-            "good brief",
-            0,
-            "cannot_tell",
-            "p99 is not shown: it needs 100 requests per run, and 1 of the runs had fewer",
-        ),
+        ("good brief", 0, "cannot_tell", "p99 is not shown, because 1 of the runs had fewer than 100 requests"),
     ] {
         let (found, text, _) = folder.piped(&format!("hist diff {logs}"), b"");
         assert!(found == status && text.contains(words), "{logs}: {found}, {text}");

@@ -57,7 +57,7 @@ fn diff_passes_only_runs_of_one_load_and_does_not_judge_hiccups() {
         (interrupted.clone(), interrupted, 0, INTERRUPTED),
         (USUAL, Run { load: Some(("200", "sends")), ..USUAL }, 1, "different loads (rate 600 before, 200 after)"),
         (USUAL, Run { load: Some(("600", "calls")), ..USUAL }, 1, "workload sends before, calls after"),
-        (search.clone(), search, 1, "--rate max chooses its own rates"),
+        (search.clone(), search, 1, "runs with --rate max cannot be compared"),
         (USUAL, flawed.clone(), 1, "server 3 answered none"),
         (flawed.clone(), flawed, 0, "server 3 answered none"),
         (USUAL, Run { remark: Some(Remark::Caveat("few declined".to_owned())), ..USUAL }, 0, "few declined"),

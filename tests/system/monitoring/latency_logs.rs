@@ -102,7 +102,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     let single = done(hist(&["diff", "a.hlog", "b.hlog"]));
     assert!(
         String::from_utf8_lossy(&single.stdout)
-            .contains("cannot tell: too few runs to tell a change from noise (1 before, 1 after)"),
+            .contains("cannot tell: too few runs to separate a change from noise (1 before, 1 after)"),
         "{single:?}"
     );
     let page = fs::read_to_string(dir.join("a.html")).unwrap();

@@ -69,7 +69,7 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     let code = cluster.terminate(1).code();
     assert_eq!(code, Some(if metric(&cluster, 1, "under_way") == 0 { 0 } else { 69 }));
     let log = cluster.log(1);
-    let (running, _) = log.split_once("ERROR this server is stopping although").expect(&log);
+    let (running, _) = log.split_once("ERROR this server is stopping while").expect(&log);
     let errors: Vec<&str> = running.lines().filter(|line| line.contains("ERROR")).collect();
     let [error] = &errors[..] else { panic!("one line of error, not:\n{log}") };
     assert!(error.contains("servers 2, 3") && error.contains("start them again"), "{error}");
@@ -179,7 +179,7 @@ fn a_majority_that_comes_back_is_reported_too() {
     for id in [2, 3] {
         cluster.signal(id, "-CONT");
     }
-    cluster.wait_log(1, "in touch with a majority again");
+    cluster.wait_log(1, "can reach a majority again");
     wait_until("a healthy cluster", || check(&cluster, false).0 == 0);
     let said = |cluster: &Cluster| cluster.log(1).matches("orders nothing").count();
     assert_eq!(said(&cluster), 1, "{}", cluster.log(1));

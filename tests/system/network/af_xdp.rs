@@ -127,8 +127,8 @@ fn rights_are_needed_at_start_only() {
         });
         let policy = |words| cluster.within(1, || run("sh", &["-c", &format!("ip xfrm policy {words}")])).unwrap();
         policy("add dst 10.8.1.2 dir in tmpl proto esp mode transport");
-        cluster.wait_log(1, "the network stack receives on the ports that IPsec policies cover");
+        cluster.wait_log(1, "cannot bypass the kernel: incoming datagrams on ports that have an IPsec policy");
         policy("flush");
-        cluster.wait_log(1, "no IPsec policy or routing rule covers");
+        cluster.wait_log(1, "IPsec policies and routing rules no longer prevent kernel bypass");
     });
 }

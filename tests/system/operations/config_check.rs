@@ -80,7 +80,7 @@ fn root_checks_the_permissions_of_the_servers_user() {
         cluster.spawn_by(server, 1, &[]);
         wait_all_durable(&cluster);
         expect(&cluster, "journal.dir=new", 77, "/new");
-        expect(&cluster, "archive.size=1MiB archive.dir=new", 77, "the archive of server 1 would fail");
+        expect(&cluster, "archive.size=1MiB archive.dir=new", 77, "server 1 would not be able to use its");
         run("chown", &["65534", new.to_str().unwrap()]).unwrap();
         expect(&cluster, "journal.dir=new", 0, "");
         assert_eq!(expect(&cluster, "archive.size=1MiB archive.dir=new", 0, ""), "");

@@ -49,7 +49,7 @@ fn a_late_name_is_waited_for_and_the_host_of_another_server_is_named() {
         let says = |words: &str| wait_until(words, || fs::read_to_string(&log).unwrap().contains(words));
         let mut late = serve(|id| format!("ord-{id}"), &[]);
         let _server = Running(late.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
-        says("waiting and retrying");
+        says("cannot start yet and will retry");
         net.name(2, |id| format!("10.8.{id}.2"));
         says("udp 10.8.2.2:");
     });

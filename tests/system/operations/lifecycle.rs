@@ -213,7 +213,7 @@ fn s32_restarted_servers_are_members_again_one_after_the_other() {
         });
         // It logs this once although both peers inform it, and once more each time it had to start over.
         cluster.wait_log(id, "ready: instance");
-        let said = cluster.log(id).matches("where its previous process").count();
+        let said = cluster.log(id).matches("although its previous process").count();
         let begun = 1 + fresh(&cluster, id)["metrics"]["order"]["given_up"].as_u64().unwrap();
         assert!((1..=begun).contains(&u64::try_from(said).unwrap()), "{said} times: {}", cluster.log(id));
         wait_status(&cluster, id, |server| server["state"] == "member" && server["n_ordered"] == asked);
@@ -264,7 +264,7 @@ fn a_server_that_holds_nothing_and_is_hurried_ends_at_once_and_says_what_is_at_s
             cluster.signal(id, "-INT");
             assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
             let log = cluster.log(id);
-            let is_at_stake = log.contains("ERROR this server is stopping although too few other");
+            let is_at_stake = log.contains("ERROR this server is stopping while the cluster may still need it");
             assert_ne!(log.contains("stopped gracefully"), is_at_stake, "{log}");
             // The first of three may or may not have heard its peers in time.
             assert!(is_at_stake == (id > 1) || (n, id) == (3, 1), "{log}");

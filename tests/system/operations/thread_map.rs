@@ -105,7 +105,7 @@ fn priority_asked_for_is_granted_or_its_refusal_explained() {
     let row = rows(&log, "order");
     assert!(log.contains("fifo 7 ") || log.contains("CAP_SYS_NICE"), "{log}");
     assert_eq!(row[0][1], "any", "{log}");
-    assert!(log.contains("not allowed on 1000"), "{log}");
+    assert!(log.contains("cannot pin to processor 1000"), "{log}");
 }
 
 #[test]

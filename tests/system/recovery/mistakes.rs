@@ -40,8 +40,8 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     );
     site.send(6..=10);
     site.expect("ordain stop --all", 0, "");
-    site.expect("ordain restore early state-1 state-1 --lossless --yes $ID", 1, "last journals of 2");
-    site.expect("ordain restore state-1 --yes $ID --id 1", 2, "one restore");
+    site.expect("ordain restore early state-1 state-1 --lossless --yes $ID", 1, "up-to-date journals from 2");
+    site.expect("ordain restore state-1 --yes $ID --id 1", 2, "the same restored state");
     site.expect("ordain restore state-2 early --yes 00000000000000aa", 2, "the newest source is state-2");
     site.expect(
         "ordain restore state-* --lossless --yes $ID --out next && ordain restore next",
@@ -54,7 +54,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.expect(
         &format!("ordain participant ack 1 1 --instance {parent}"),
         1,
-        &format!("continues instance {parent} after order number 10"),
+        &format!("The restore kept instance {parent} up to order number 10"),
     );
 
     site.lose(&[3]);
@@ -66,7 +66,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.expect("ordain restore early state-1 --yes $ID", 1, "omit early");
     site.expect(&format!("ordain restore state-1 --yes {parent}"), 2, "that restore is done");
     site.expect(&format!("ordain restore early --yes {parent}"), 2, &format!("add --yes {}", site.instance));
-    site.expect("cp moved.toml ordain.toml && ordain restore next", 2, "configuration with 3 servers");
+    site.expect("cp moved.toml ordain.toml && ordain restore next", 2, "is for a cluster of 3 servers");
     site.expect("ordain restore state-* --lossless --yes $ID", 0, "server 3 is retired");
     site.expect("ordain journal export state-2 state-3", 1, "nothing to read");
     site.expect("test \"$(grep ^instance state-1/instance)\" = \"$(grep ^instance state-3/instance)\"", 0, "");
@@ -87,12 +87,12 @@ fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
     site.start_all();
     site.send(1..=1);
     site.cluster.kill_all();
-    site.expect("ordain restore next --id 1", 1, "the parent has run since");
+    site.expect("ordain restore next --id 1", 1, "The parent instance has run since");
     site.start_all();
     assert_eq!(site.send(2..=2), [2]);
     site.stop_all();
     site.expect("ordain restore copy --lossless --yes $ID", 1, "an old copy");
-    site.expect("rm state-1/lineage && ordain restore copy --lossless --yes $ID", 1, "the parent has run since");
+    site.expect("rm state-1/lineage && ordain restore copy --lossless --yes $ID", 1, "parent instance has run since");
     site.expect("ordain restore early", 2, "state-1/journal goes beyond the cut");
     site.expect("ordain restore early --yes 00000000000000aa", 2, "--yes names 00000000000000aa, but");
     site.expect("ordain restore early --yes 00000000000000aa", 2, &format!("add --yes {}", site.instance));
@@ -110,7 +110,7 @@ fn a_damaged_journal_is_exported_up_to_the_damage() {
     bytes[at] ^= 1;
     for damaged in [&bytes[..], &bytes[..at]] {
         fs::write(&file, damaged).unwrap();
-        let said = site.expect("ordain journal export state-1 --json", 1, "nothing from there on can be read");
+        let said = site.expect("ordain journal export state-1 --json", 1, "the rest of the journal cannot be read");
         assert_eq!(said.matches("\"order\":").count(), 14, "{said}");
         site.expect("ordain restore state-1 --lossless --yes $ID", 1, "--lossless needs");
     }

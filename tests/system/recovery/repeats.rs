@@ -53,7 +53,7 @@ fn a_server_whose_install_has_failed_does_not_start_until_that_is_repeated() {
     site.expect("ordain backup file --timeout 60s", 0, "");
     site.lose(&[1]);
     site.expect("ordain restore file --yes $ID --out 'the next'", 0, "install-successor 'the next' --config");
-    site.expect("ordain restore file --yes $ID --out 'the next'", 2, "it is done: continue with");
+    site.expect("ordain restore file --yes $ID --out 'the next'", 2, "nothing left to write, so continue with");
     site.expect("ordain install-successor 'the next' --set journal.dir=/proc/none", 2, "the journal in /proc/none");
     site.expect("ordain serve", 2, "was interrupted; repeat");
     site.expect("ordain install-successor 'the next' && ! ls state-1/successor-*", 0, "server 1 is ready");

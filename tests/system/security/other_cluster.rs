@@ -109,7 +109,7 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
     let mut two = Two::start();
     let own = instance(&two.own);
     let other = instance(&two.other);
-    let foreign = format!("the address of server 3 answers for instance {other}");
+    let foreign = format!("server 3 reports instance {other}, but most of");
     for number in 1..=8 {
         let line: Value = serde_json::from_slice(&two.run_remote("order --participants 1 --json").stdout).unwrap();
         assert_eq!((&line["instance"], &line["order"]), (&own.to_string().into(), &number.into()));

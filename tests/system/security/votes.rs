@@ -90,7 +90,7 @@ fn the_operator_fails_only_a_call_that_replicas_can_vote_on() {
     let cluster = Cluster::start_with(1, &RIGHTS);
     let replica = add_replica(&cluster);
     assert_eq!(forbidden(&mut connect(&cluster, "caller"), &[&[7]], b"poison"), 0);
-    expect(&cluster, "participant fail 7 1", 1, "no replica of that participant votes");
+    expect(&cluster, "participant fail 7 1", 1, "that participant's replicas do not send votes");
     registry(&cluster, "seven").join_votes(replica).unwrap();
     expect(&cluster, "participant fail 7 2", 1, "no call with that number");
     for _ in 0..2 {

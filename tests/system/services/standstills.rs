@@ -90,7 +90,7 @@ fn the_list_has_a_row_for_each_replica_and_points_to_a_function_that_hangs() {
     await_line(
         &cluster,
         "service 1 waits at its call 1 ",
-        "its own vote: if the service's function is hung, the replicas' logs say which call to fail",
+        "its own vote: if the service's function is hung, the replicas' logs say how to fail the call",
     );
     drop(release);
 }

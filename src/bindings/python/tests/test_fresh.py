@@ -192,7 +192,7 @@ def test_a_wait_orders_nothing_and_says_why_it_fails(cluster, connect, client):
         client.wait_applied(2, db)
     with ordain.Registry(*cluster.address, timeout=60) as registry:
         registry.remove_cursor(1, "a")
-    assert_times_out(client, db, "know of no replica")
+    assert_times_out(client, db, "no replica of this participant is registered")
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(client.wait_applied, 1, db)
         client.close()

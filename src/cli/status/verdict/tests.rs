@@ -340,7 +340,7 @@ fn too_few_journals_are_named_and_pass_the_check() {
     assert!(lines.lines().count() == 5 && lines.lines().all(|line| line.len() <= 80), "{lines}");
     let (status, line) = said(&[with_journal(1, "synced", &[1]), with_journal(2, "off", &[1]), up(3, "member")]);
     let why = "would not survive a power cut of all servers. At least 2 of 3 journals are needed, but there is no \
-         up-to-date journal at servers 2, 3";
+         up-to-date journal on servers 2, 3";
     assert!(status == Status::Done && line.ends_with(why), "{line}");
 }
 
@@ -357,7 +357,7 @@ fn journals_in_memory_do_not_count() {
         assert_eq!(
             said(&servers)
                 .1
-                .contains("not survive a power cut of all servers: journal.dir is in memory at servers 1, 2"),
+                .contains("not survive a power cut of all servers: journal.dir is in memory on servers 1, 2"),
             count >= 2
         );
     }
@@ -426,7 +426,7 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
     for (servers, words) in [
         (
             vec![heir(1, None, limit), down(2), down(3)],
-            "waiting for servers 2, 3. Ordering cannot continue until 2 of 3 servers have their state",
+            "waiting for servers 2, 3. Ordering cannot continue until 2 of 3 servers have recovered",
         ),
         (
             vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],
@@ -438,7 +438,7 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         ),
         (
             (1..=3).map(|id| heir(id, None, limit)).collect(),
-            "by servers 1, 2, 3, and the cluster is waiting for the others",
+            "servers 1, 2, 3 recovered the state from disk, and the cluster is waiting for the others",
         ),
         (
             vec![heir(1, None, limit), Report::unavailable(2, 3, "no_answer"), Report::unavailable(3, 3, "no_answer")],

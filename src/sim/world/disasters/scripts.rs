@@ -138,7 +138,7 @@ fn s171_old_copies_whose_lineages_cannot_be_read() {
 
 #[test]
 fn s171_old_copies_on_a_host_with_a_later_journal() {
-    old_copies(Fix::HeedLaterJournal, "the parent has run since", |restore, current, _| {
+    old_copies(Fix::HeedLaterJournal, "The parent instance has run since", |restore, current, _| {
         restore.state_dirs_on_host = vec![StateDir { lineage: Ok(None), ..current[0].clone() }];
     });
 }

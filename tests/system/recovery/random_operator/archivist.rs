@@ -309,7 +309,7 @@ impl Archivist {
         }
         self.lose_all_hosts();
         self.site.configure(size);
-        if self.run(1, &format!("restore {sources}")).1.contains("Give a server's archive.dir") {
+        if self.run(1, &format!("restore {sources}")).1.contains("Add a server's archive.dir") {
             sources += " saved/archive";
         }
         let last = self.history.len();
