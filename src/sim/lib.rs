@@ -259,6 +259,7 @@
 //! | S351 | a server has crashed so often that its back-off outlasts the faults by seconds | R-JOIN | `scenarios` |
 //! | S352 | a very far server gets a stream, and D grows with it | R-ASIDE | `timed` |
 //! | S353 | frames that are longer than a datagram arrive out of order | R-REPAIR | `scenarios` |
+//! | S354 | a retry's record leaves the ledger while the retry is in flight | R-LATE | `scenarios` |
 
 use std::fmt;
 

@@ -318,6 +318,9 @@ pub enum RemovedRule {
     /// R-REPAIR: a frame that arrives early is dropped if it is longer than a datagram (S353).
     #[doc(hidden)]
     ShortSlots,
+    /// R-LATE: a retry whose record leaves the ledger in flight is not told to ask the archive (S354).
+    #[doc(hidden)]
+    RefuseOvertakenRetry,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -12,6 +12,7 @@
 //! **A token that leaves the ledger in flight**, as at a paused server, gets a refusal that tells the client to ask
 //! once more under a new request number. Only the first refusal says so: a session does not remember why it refused,
 //! and a copy that was refused for another reason may have been told a place.
+//! **A record that leaves the ledger in flight** gets the same refusal, for as long as the ledger has its id.
 
 use ordain_protocol::ledger::{InSession, Ledger};
 use ordain_protocol::mutations::Mutation;

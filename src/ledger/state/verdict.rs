@@ -14,8 +14,8 @@ pub enum Why {
     BeyondCut,
     /// The client has seen a place that this ledger has lost (R-LANDMARK).
     RolledBack,
-    /// Its id is unknown, but ids after its token are forgotten (R-ONCE). No archive can change this refusal, but one
-    /// may let another request for the transaction pass.
+    /// The ledger has forgotten too much after its token: ids (R-ONCE), or the record with its place (R-LATE). No
+    /// archive can change this refusal, but one may settle another request for the transaction.
     TokenTooOld,
     /// A backlog is full, but may soon get room (R-DROP).
     NoRoomYet {

@@ -9,7 +9,7 @@ use ordain_wire::command::Declined;
 use ordain_wire::{Features, StateFlags};
 
 use crate::interface::io::{Now, Outbox, Refused};
-use crate::ledger::{Command, Why};
+use crate::ledger::{Command, InSession, Why};
 use crate::log::stream::Stream;
 use crate::membership::features::Consent;
 use crate::mutations::Mutation;
@@ -221,6 +221,18 @@ impl<W: Copy> Replica<W> {
         mutate!(WithholdTokenTooOld in self.settings.mutation() => may_lack_record |= why == Why::TokenTooOld);
         // In a sender's order the refusal stands, since it has put the requests behind it out of turn.
         may_lack_record && has_ids_without_records && self.commands.knows_archive && !key.request.is_in_order()
+    }
+
+    /// R-LATE: whether a retry's session remembers the refusal `why`, although its id has a place after its token. That
+    /// happens if the record leaves the ledger while the retry is in flight. This request can no longer get the place,
+    /// but a new one can. The new one cannot be numbered either, because its search of the archive covers that place.
+    #[cold]
+    pub(crate) fn has_lost_record_in_flight(&self, retry: &Submission<'_>, why: Why) -> bool {
+        mutate!(RefuseOvertakenRetry in self.settings.mutation() => return false);
+        let key = retry.request.key();
+        let is_refused = self.ledger.in_session(key.principal, key.session, key.request) == InSession::Refused;
+        let (Some(token), Some(place)) = (retry.since, self.ledger.number_of(retry.request.tx)) else { return false };
+        why == Why::Plain(Refusal::WindowExceeded) && is_refused && place > token
     }
 
     /// R-LATE: a token may have left the ledger only while its request was in flight, so that no archive was searched.

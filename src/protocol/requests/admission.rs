@@ -385,6 +385,7 @@ impl<W: Copy> Replica<W> {
             Err(why) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
                 let retry_after = (why.refusal() == Refusal::WindowExceeded).then(Span::default);
+                let why = if self.has_lost_record_in_flight(new, why) { Why::TokenTooOld } else { why };
                 self.refuse(key, waiter, why, retry_after, out);
             }
         }

@@ -320,6 +320,33 @@ fn a_first_attempt_that_is_overtaken_in_flight_gets_a_place() {
     });
 }
 
+/// S354: A admits a retry while it has the record, and is cut off before its peers hear of it. They push the record out
+/// of the ledger, but not the id. A then stamps the retry again, and the ledger refuses it.
+#[test]
+fn a_retry_that_is_overtaken_in_flight_gets_its_place() {
+    needs_rule(RemovedRule::RefuseOvertakenRetry, "can no longer tell", Setup::of(&[AMPLE; 3]), |cluster| {
+        cluster.send(2);
+        let tx = cluster.new_tx();
+        let token = cluster.token();
+        let place = cluster.attempt(tx, DATA, Some(token)).result.unwrap();
+        let retry = cluster.begin_attempt(tx, DATA, Some(token));
+        let user = retry.user;
+        cluster.lose(move |datagram| datagram.is_of_server(A) && !datagram.is_of_user(user));
+        cluster.run(2 * MS);
+        cluster.lose(move |datagram| datagram.is_of_server(A) || datagram.is_of_user(user));
+        cluster.send(20);
+        cluster.lose(move |datagram| datagram.is_from_user(user));
+        cluster.run(1_000 * MS);
+        let ledger = cluster.roles(A).ledger();
+        assert!(ledger.has_id(tx) && ledger.by_tx(tx).is_none());
+
+        cluster.heal();
+        let told = cluster.join(&retry).result.map_err(|error| error.to_string());
+        hold!(told == Ok(place), "R-LATE", "the retry of {place} is told {told:?}");
+        Ok(())
+    });
+}
+
 /// Only C has the first use of the id, and only A and B have the second. No archive has room to fetch what it lacks.
 #[test]
 fn a_retry_is_answered_although_no_archive_has_both_uses_of_its_id() {
