@@ -27,8 +27,8 @@ The gateway sends every request as the client that --key identifies, so give eac
 Gateways are stateless, so you can run several for the same client behind one load balancer. A gateway describes its \
 routes at /openapi.json, and also serves /live, /ready and /metrics.
 
-Unless you pass --instance, the gateway keeps working after the cluster is restored or starts over with an empty \
-order. On SIGTERM, the gateway finishes the requests in progress, but does not let reads wait for new transactions.";
+Unless you pass --instance, the gateway keeps working after the cluster is restored or reinitialized. On SIGTERM, the \
+gateway finishes the requests in progress. Reads that are waiting for new transactions return early.";
 
 /// Where a gateway listens by default.
 pub(crate) const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), PORT);
@@ -86,7 +86,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
              network unencrypted. Use a TLS proxy on this host, or a private network"
         );
     }
-    out::before_verdict(out::line(format_args!("listening on http://{address} as the principal {principal}")))?;
+    out::before_verdict(out::line(format_args!("listening on http://{address} with the key of client {principal}")))?;
     if let Err(cause) = sd_notify::notify(&[NotifyState::Ready]) {
         tracing::warn!("cannot notify systemd that the gateway is ready: {cause}");
     }

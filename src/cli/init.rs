@@ -24,7 +24,7 @@ use crate::{keygen, out};
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
   ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101
-  ordain init /etc/ordain --production --hosts a,b,c   the same, with the settings for production
+  ordain init /etc/ordain --production --hosts a,b,c   one server on each host, with production settings
 
 With the journal on, ordered transactions survive even if all servers lose power, but each answer waits for a disk \
 sync. The journal is on by default with --hosts, unless all hosts are loopback addresses.";
@@ -53,7 +53,7 @@ pub struct Args {
     no_journal: bool,
     /// Use the settings for production. The journal is on. Encryption is required, so clients of release 0.1.0 are
     /// refused. Clients have only the rights that you grant them. You must run `ordain new-instance` for each server
-    /// before its first start, so that empty disks never start a new order by accident
+    /// before its first start, so that servers with empty disks never form a new cluster by accident
     #[arg(long)]
     production: bool,
 }
@@ -156,13 +156,13 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     );
     if args.production {
         out::note(format_args!(
-            "Clients have no rights yet. To create a key for a client and grant it rights, run: ordain keygen \
-             --config {} --client NAME --write IDS --read IDS --act IDS FILE",
+            "Clients have no rights yet. To create a key for a client and grant it access to the participants (shards) \
+             in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
             out::quoted(&config)
         ));
         out::note(format_args!(
-            "Before a server's first start, run this once on its host, where N is the server's id. Never run it from a \
-             startup script: ordain new-instance --config {} --id N",
+            "Initialize each server once before its first start, and never from a startup script. Run this on the \
+             server's host, where N is the server's id: ordain new-instance --config {} --id N",
             out::quoted(&config)
         ));
     }

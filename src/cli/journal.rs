@@ -26,14 +26,17 @@ const EXAMPLES: &str = "Examples:
 A journal is reported as damaged if it has lost data that was already synced. A torn tail (a final write that a crash \
 interrupted) is not damage, because that write was never synced.
 
-`check` can tell that a journal is an outdated copy only from the `lineage` file in its state directory. Without that \
-file, an outdated copy is reported as intact.
+To detect an outdated copy of a journal, `check` needs the `lineage` file in the server's state directory. Without \
+that file, an outdated copy is reported as intact.
 
 For an archive, `check` verifies every byte. It also verifies that no order number is missing, and that the files do \
 not contain conflicting histories.
 
-Exit status: 0 intact; 1 damaged, outdated, conflicting histories, no journal, or no complete checkpoint; 2 usage \
-error or unreadable input; 77 permission denied.";
+Exit status:
+  0   The data is intact.
+  1   The data is missing, damaged, incomplete or outdated, or contains conflicting histories.
+  2   The arguments are invalid, or the input cannot be read.
+  77  Permission was denied.";
 
 /// A running server may reuse a file while it is being read.
 const ATTEMPTS: u32 = 5;
@@ -67,10 +70,10 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Copy an archive's new files, or a stopped server's state, into another directory
+    /// Copy an archive incrementally, or copy the state of a stopped server
     #[command(after_help = copy::HELP)]
     Copy {
-        /// An archive or a copy of one, or a state directory
+        /// The archive, archive copy or state directory to copy from
         source: PathBuf,
         /// The directory to copy into
         dir: PathBuf,
@@ -151,7 +154,7 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
     } else if report.files == 0 {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
-            "there is no journal in {}, and no archive{missing}. Specify a server's journal.dir, archive.dir or state \
+            "there is no journal or archive in {}{missing}. Specify a server's journal.dir, archive.dir or state \
              directory. If journaling is off, a server writes a journal only when it stops cleanly",
             report.dir
         )));
@@ -240,9 +243,9 @@ impl Report {
                 "INCOMPLETE: the journal has no complete checkpoint, so nothing can be recovered from it".to_owned()
             }
             (None, Some(_)) if self.outdated => {
-                "OUTDATED: this is an old copy of the journal; the server has since written a newer one".to_owned()
+                "OUTDATED: this is an old copy; the server has since written a newer journal".to_owned()
             }
-            (None, Some(_)) if self.in_use => "intact, as far as it could be read".to_owned(),
+            (None, Some(_)) if self.in_use => "intact so far (the server may still be writing)".to_owned(),
             (None, Some(_)) => "intact".to_owned(),
         };
         let rows = [
@@ -258,14 +261,14 @@ impl Report {
             (
                 "followed by",
                 checkpoint.map(|checkpoint| {
-                    format!("{} entries in {} frames", checkpoint.entries_after, checkpoint.frames_after)
+                    format!("{} log entries in {} batches", checkpoint.entries_after, checkpoint.frames_after)
                 }),
             ),
             (
                 "",
                 checkpoint.filter(|checkpoint| checkpoint.entries_after > 0).map(|checkpoint| {
                     let most = checkpoint.last_order.saturating_add(checkpoint.entries_after);
-                    format!("the last order number is at most {most} (not every entry is a new transaction)")
+                    format!("the journal ends at order number {most} or earlier")
                 }),
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),

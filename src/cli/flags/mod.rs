@@ -39,7 +39,7 @@ use crate::out;
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// The configuration file. Unless you pass --key, the command uses the cluster key and acts as the client `local`
+    /// The configuration file. Unless you pass --key, the command authenticates with the cluster key
     /// [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     pub config: Option<PathBuf>,
@@ -50,7 +50,7 @@ pub struct Target {
     /// [default without a configuration: $ORDAIN_SERVERS]
     #[arg(long, value_name = "HOST:PORT,...", num_args = 1..)]
     pub servers: Vec<String>,
-    /// The key file of a principal (a named client), made by `ordain keygen --client`
+    /// The client's key file, created by `ordain keygen --client`
     /// [default without a configuration: $ORDAIN_KEY]
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
@@ -152,8 +152,8 @@ fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
     let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
     if !is_same {
         out::note(format_args!(
-            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers. To connect \
-             to those servers instead, pass --servers \"${SERVERS_VARIABLE}\"",
+            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers. To use the \
+             servers in that variable, pass --servers \"${SERVERS_VARIABLE}\"",
             config.display()
         ));
     }
@@ -241,7 +241,7 @@ pub(super) fn server_id(text: &str) -> Result<ServerId, String> {
 pub(super) fn check_server(cluster: &Cluster, server: ServerId) -> Result<(), Error> {
     match cluster.servers.len() {
         servers if server.index() < servers => Ok(()),
-        servers => Err(Error::usage(format!("--server {server}: the cluster has servers 1 to {servers}"))),
+        servers => Err(Error::usage(format!("--server {server}: no such server; the highest id is {servers}"))),
     }
 }
 

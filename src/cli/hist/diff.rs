@@ -31,8 +31,8 @@ const EXAMPLES: &str = "Examples:
 
 You can compare just two logs, but you need at least 5 runs on each side to tell a real change from noise. Alternate \
 the runs (old, new, old, new, ...), so that other activity on the machine affects both sides equally. If nothing has \
-changed, the chance of a false alarm is at most 1 in 200. Pauses of the load generator's host are shown as host \
-hiccups, but do not affect the result.
+changed, the chance of a false alarm is at most 1 in 200. The `longest host hiccup` row shows the longest pause of the \
+load generator's host, and is for information only.
 
 The exit status is 1 if the later runs (--after) are slower than the earlier runs (--before). It is also 1 in these \
 cases:
@@ -40,7 +40,7 @@ cases:
   - The runs used different rates or workloads, or a run used `--rate max`.
   - A later run was interrupted, unless every earlier run was interrupted too.
   - A later run had a problem, such as a server that did not answer, unless every earlier run had a problem too.
-  - A tag that appears in every earlier run is missing from a later run.";
+  - A later run is missing a tag (a named series of latencies) that every earlier run has.";
 
 /// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
 /// factor.
@@ -92,7 +92,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     // Losses in the later runs fail the comparison even if no latency can be compared.
     if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
-        return Err(Error::usage(format!("nothing to compare: no tag has at least {needed} latencies in every log")));
+        return Err(Error::usage(format!(
+            "nothing to compare: every log must have at least {needed} latencies with the same tag"
+        )));
     }
     let names = before.iter().chain(after).map(|path| path.display().to_string());
     let mut remarks = Vec::from_iter(on_units);
@@ -157,8 +159,8 @@ impl Loads {
         if let Some(tag) = self.vanished_tags.first() {
             let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag {tag}"));
             return Some(format!(
-                "a later run has few or no requests {which}, unlike the earlier runs; if you expected that, use --tag \
-                 to compare only the other tags"
+                "a later run has too few requests {which} to compare with the earlier runs. If that is expected, \
+                 select the other tags with --tag"
             ));
         }
         self.has_new_flaw.then(|| {
@@ -422,8 +424,9 @@ impl Comparison {
             );
         }
         if self.after.losses.is_unfinished {
-            return "failed: a later run is unfinished; repeat that run, or use --to to compare only the part that was \
-                 recorded".to_owned();
+            return "failed: a later run is unfinished; repeat that run, or limit the comparison to the recorded part \
+                    with --to"
+                .to_owned();
         }
         if let Some(obstacle) = self.loads.obstacle() {
             return format!("failed: {obstacle}");
@@ -439,7 +442,9 @@ impl Comparison {
             Conclusion::Same if self.after.losses.is_complete => {
                 "no difference beyond the noise between runs".to_owned()
             }
-            Conclusion::Same => "no difference beyond the noise between runs, among the answered requests".to_owned(),
+            Conclusion::Same => {
+                "no difference beyond the noise between runs (only answered requests were compared)".to_owned()
+            }
             Conclusion::CannotTell => format!(
                 "cannot tell: too few runs to separate a change from noise ({} before, {} after); pass at least \
                  {RUNS_MIN} logs to --before and {RUNS_MIN} to --after",

@@ -38,16 +38,16 @@ The log of a load test records the test's rate and workload. It also notes event
 that did not answer. The tag `host_hiccups` measures pauses of the load generator's host, not requests.
 
 A server's log has one tag for each stage of a request:
-  - `ring` is the time in the queue to the thread that orders requests.
+  - `ring` is the time spent queued for the ordering thread.
   - `majority` is the wait until a majority of the servers have the request. Slow links or disks increase it.
-  - `promise` is the further wait until no server can order anything before the request. One slow server increases \
-it.
+  - `promise` is the additional wait until no server can insert anything ahead of the request. One slow server \
+increases it.
   - `order` covers `majority` and `promise`, plus the time spent behind earlier requests.
-  - `answer` is the time in the queue to the thread that sends the answer.
+  - `answer` is the time spent queued for the thread that sends the answer.
 
 A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. A request is \
-counted when it fails, so an unanswered request appears when its --timeout expires. If the log (or the part before \
---to) ends sooner, requests that waited through the whole last second count as unanswered.
+counted when it fails, so an unanswered request appears when its --timeout expires. If the log or the selected period \
+ends before that timeout, the request counts as unanswered only if it was waiting throughout the final second.
 
 A log is reported as `unfinished` if the load test was killed or is still running, or if the file was truncated. Such \
 a log does not include the requests that were in flight, so `losses_counted` is false in the JSON output. If you stop \
@@ -98,9 +98,9 @@ struct Merge {
 Each load test is drawn as one curve. Server logs that cover the same period are merged into one curve. That curve \
 shows the `order` stage, unless you choose other stages with --tag.
 
-Markers show when servers started, went silent or came back. A failover marker does not tell you whether the server \
-or the network was at fault. Lost requests appear in a red band above the latencies, and periods without any answer \
-are grey. A separate panel shows pauses of the load generator's host.
+Markers show when servers started, went silent or came back. A server can go silent because of a crash, a stall or a \
+network fault. Lost requests appear in a red band above the latencies, and periods without any answer are grey. A \
+separate panel shows pauses of the load generator's host.
 
 Logs that overlap in time share a time axis. A log that overlaps no other log starts at 0. In --from and --to, a \
 relative time such as 10s refers to the plot's time axis.")]
@@ -158,7 +158,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
         args.files.len()
     ));
     if done.losses.is_unfinished {
-        out::note(format_args!("ordain: one of these logs is {UNFINISHED_NOTE}"));
+        out::note(format_args!("ordain: at least one input log is {UNFINISHED_NOTE}"));
     }
     Ok(Status::Done.into())
 }

@@ -19,11 +19,11 @@ use crate::out;
 /// The flags that choose a part of the logs, and say how to read them.
 #[derive(Debug, clap::Args)]
 pub(super) struct Part {
-    /// Use only rows from this time on: a time since the log began (90s, 2m), or a time in UTC (14:03, 14:03:20,
-    /// 2026-12-26T14:03)
+    /// Skip the rows before this time. Give an offset from the start of the log (90s, 2m), or a UTC time (14:03,
+    /// 14:03:20, 2026-12-26T14:03)
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) from: Option<Time>,
-    /// Use only rows before this time (same formats as --from)
+    /// Skip the rows from this time on (same formats as --from)
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) to: Option<Time>,
     /// Use only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
@@ -47,7 +47,8 @@ impl Part {
         selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
         for (source, zero) in sources.iter().zip(&zeros) {
             if !source.log.series.is_empty() && !source.has_chosen() {
-                out::note(format_args!("ordain: your filters exclude every row of a log: {}", source.contents(*zero)));
+                let contents = source.contents(*zero);
+                out::note(format_args!("ordain: nothing in this log matches your filters: {contents}"));
             }
         }
         Ok((sources, zeros))
@@ -144,14 +145,13 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     let note = |what: &str| out::note(format_args!("ordain: {}: {what}", path.display()));
     if source.zeros > 0 {
         note(&format!(
-            "skipped {} zero bytes, which logrotate's copytruncate or a power failure can leave behind",
+            "skipped {} NUL bytes, which may come from a power failure or from logrotate's copytruncate",
             source.zeros
         ));
     }
     if source.assumed_base.is_some() {
         note(
-            "the first rows have no header, so their time of day is unknown; assuming that they were written just \
-             before the other rows",
+            "assuming that the first rows were written just before the rest, because no header gives their start time",
         );
     }
     if source.log.is_cut {

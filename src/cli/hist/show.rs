@@ -242,9 +242,7 @@ fn table(summaries: &[Summary]) -> String {
     }
     let mut notes = percentiles::notes(shown);
     if summaries.iter().any(Summary::is_hiccups) {
-        notes.push(format!(
-            "{HICCUPS}: pauses of the load generator's host, as seen by an idle thread (these are not requests)"
-        ));
+        notes.push(format!("{HICCUPS}: this row measures pauses of the load generator's host, not requests"));
     }
     notes.extend(lost::notes(summaries.iter().map(|summary| (summary.file.clone(), summary.requests.losses))));
     for note in notes {

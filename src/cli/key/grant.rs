@@ -26,7 +26,7 @@ pub(crate) struct Grants {
     /// Let the client read the transactions of these participants
     #[arg(long, value_name = "IDS", value_parser = ids)]
     read: Option<String>,
-    /// Let the client act for these participants: acknowledge their transactions, and report their outcomes
+    /// Let the client act for these participants: acknowledge their transactions, and report their results
     #[arg(long, value_name = "IDS", value_parser = ids)]
     act: Option<String>,
     /// Let the client register and remove these participants, and set their quotas
@@ -70,7 +70,7 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
         if expects_all_lists && *origin == Origin::Default {
             doubts.push(format!(
                 "{key} is not set, so it defaults to `{value}`. Set it explicitly, either to `{value}` or to the \
-                 principals that need this permission"
+                 clients that need this permission"
             ));
         }
         let unknown = acl::entries(value).filter_map(acl::name_in).filter(is_unknown);
@@ -149,7 +149,7 @@ impl Grants {
             let key = row.key;
             let list = row.value.as_str();
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
-                let why = format!("is set outside the file, by {}; grant the right there", in_force.origin);
+                let why = format!("is overridden by {}; grant the right in that override", in_force.origin);
                 return Err(refusal(path, key, &why));
             }
             if list == "all" || inherits(list) {
@@ -159,7 +159,7 @@ impl Grants {
         }
         if is_any_given && !open_lists.is_empty() {
             edit.warnings
-                .push(format!("{name} may have more rights than you gave it, since {}", open_lists.join(", ")));
+                .push(format!("{name} may have more rights than you gave it, because {}", open_lists.join(" and ")));
         }
         if !has_fixed_rights && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
             edit.warnings.push(format!(
@@ -216,9 +216,8 @@ impl Edit {
                 path,
                 key,
                 &format!(
-                    "is `{list}`, and changing it automatically could take rights away from other principals. Edit the \
-                     file, and set {key} to the principals that need the right, or to `none`. Then run this command \
-                     again"
+                    "is `{list}`, and changing it automatically could take rights away from other clients. Edit the \
+                     file, and set {key} to the clients that need the right, or to `none`. Then run this command again"
                 ),
             ));
         }
