@@ -354,7 +354,7 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
 }
 
 /// How a time is written.
-pub(crate) const DATE: &str = "a date and time such as 2026-12-26T14:03:20 (UTC) or 2026-12-26T15:03:20+01:00";
+pub(crate) const DATE: &str = "a timestamp (2026-12-26T14:03:20 for UTC, or 2026-12-26T15:03:20+01:00)";
 
 /// Reads a date with an optional time, or a timestamp in nanoseconds. A time of day alone gives `None`.
 pub(crate) fn date(text: &str) -> Option<Timestamp> {

@@ -305,8 +305,7 @@ impl Comparison {
         let are_apart = before.max(after) > RATES_APART * before.min(after);
         (are_apart && !self.loads.are_all_recorded).then(|| {
             format!(
-                "the runs had different rates, {}/s before and {}/s after, so a change in latency may be due to the \
-                 load",
+                "the runs had different rates, {}/s before and {}/s after. This alone may explain a change in latency",
                 grouped(before.round()),
                 grouped(after.round())
             )
