@@ -23,10 +23,9 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
-The first example creates a cluster key, from which all other keys are derived. The second creates a key for a Tx host \
-(a client that sends transactions). The third creates the key that participant 12 uses to verify transactions \
-forwarded by that Tx host. The fourth creates a monitoring key, which works only with `ordain status --key` and \
-`ordain top --key`.
+The first example creates a cluster key, from which all other keys are derived. The second creates a key for a client \
+that sends transactions. The third creates the key that participant 12 uses to verify transactions forwarded by that \
+client. The fourth creates a monitoring key, which works only with `ordain status --key` and `ordain top --key`.
 
 --write, --read, --act and --admin set the client's rights. Each flag replaces the client's entry in the matching \
 access list in the configuration file. The command then reloads the servers on this host. A participant needs both \
@@ -39,7 +38,7 @@ pub struct Args {
     /// The key file to create. An existing file is never overwritten
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Create the key of this principal (a named client) instead of a cluster key. The name has 1 to 32 characters from
+    /// Create a key for the client with this name, instead of a cluster key. The name has 1 to 32 characters from
     /// A-Z a-z 0-9 . _ -
     #[arg(long, value_name = "NAME", group = "derived")]
     client: Option<String>,
@@ -50,7 +49,7 @@ pub struct Args {
     /// With --client: create the key that this participant uses to verify transactions forwarded by that client
     #[arg(long, value_name = "ID", requires = "client")]
     participant: Option<u32>,
-    /// The configuration with the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file that names the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", requires = "derived")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -112,9 +111,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             )
         }
         None if name.starts_with(MONITOR) => {
-            format!("created the key of {name}; it can only read the status, with `ordain status --key`")
+            format!("created a key for {name} that can only read the status; use it with `ordain status --key`")
         }
-        None => format!("created the key of principal {name}; copy it only to that client's host"),
+        None => format!("created a key for client {name}; copy the file only to that client's host"),
     };
     out::note(format_args!("{}: {what}", args.file.display()));
     Ok(ExitCode::SUCCESS)

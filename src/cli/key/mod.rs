@@ -53,10 +53,10 @@ To undo a step, restore the key file from FILE.previous, copy it to the other ho
 `end` or `revoke`, you must reload with `ordain key reload --force`.
 
 Make sure that every host has the current key file, because Ordain cannot always detect an outdated file. A server \
-that joins with an empty disk learns from its peers whether a cluster key was removed. But it learns of at most eight \
-revoked principals, and only if it already knows their names. `ordain status --check` cannot compare two servers' \
-revocation lists if one list is shorter by eight or more entries. It then assumes that the shorter list is just out of \
-date.";
+that joins with an empty disk and an outdated key file may accept revoked keys, because its peers tell it about at \
+most eight revocations, and only for client names that it already knows. If one server has at least eight fewer \
+revocations than another, `ordain status --check` assumes that the shorter list is out of date, and does not compare \
+the entries.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -83,7 +83,7 @@ enum Step {
         #[arg(long)]
         force: bool,
     },
-    /// Step 3: remove the old key, and with it all keys derived from it
+    /// Step 3: remove the old key, which invalidates all keys derived from it
     #[command(after_help = HELP)]
     End {
         #[command(flatten)]
@@ -98,10 +98,10 @@ enum Step {
         #[arg(long)]
         force: bool,
     },
-    /// Revoke the current key of a principal or monitor; `ordain keygen` can then create a new one
+    /// Revoke the current key of a client or monitoring tool; `ordain keygen` can then create a new one
     #[command(after_help = HELP)]
     Revoke {
-        /// The name of the principal or monitor
+        /// The name that was given to `ordain keygen --client` or `--monitor`
         name: String,
         #[command(flatten)]
         which: Which,
@@ -146,7 +146,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     | Step::Reload { which, .. }) = &args.step;
     let config = load(&locate(which.config.as_deref())?, &which.set)?;
     if config.settings().cluster.auth == Auth::None && !matches!(args.step, Step::Reload { .. }) {
-        return Err(Error::usage(format!("{}: auth = \"none\": this cluster has no keys", config.path().display())));
+        return Err(Error::usage(format!("{}: this cluster has no keys (auth = \"none\")", config.path().display())));
     }
     let path = config.key_path();
     let old_keys = config.keyring()?;
@@ -180,7 +180,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             // A name that cannot be revoked at all is reported before any server is asked about it.
             or_usage_error(old_keys.clone().revoke(name))?;
             let name = if *force { name.clone() } else { resolve_name(name, &config, &old_keys, source)? };
-            let next_step = "create a new key with `ordain keygen`, if that principal or monitor still needs access";
+            let next_step = "create a new key with `ordain keygen`, if that client still needs access";
             (or_usage_error(old_keys.clone().revoke(&name))?, format!("revoked the key of {name}"), next_step)
         }
         Step::Reload { pid, force, .. } => {
@@ -227,8 +227,8 @@ fn resolve_name(
     if is_principal {
         if is_monitor {
             out::note(format_args!(
-                "ordain: warning: this command revokes only the key of principal {name}, but a monitor has the same \
-                 name. To revoke the monitor's key too, run the command again with the name {monitor}"
+                "ordain: warning: a client key and a monitoring key are both named {name}, and this command revokes \
+                 only the client key. To revoke the monitoring key too, run the command again with the name {monitor}"
             ));
         }
         return Ok(name.to_owned());
@@ -244,8 +244,8 @@ fn unknown_name(name: &str, names: &[String], config: &Config) -> Error {
     let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
     let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
     Error::usage(format!(
-        "nothing was revoked, because the name {name} is unknown{near}. It is not listed in {}, and no server reports \
-         it. Check the spelling. If the key was created on another host, use --force",
+        "nothing was revoked, because the name {name} is unknown{near}. The name is not in {}, and no server reports \
+         it, so check the spelling. If the key was created on another host, use --force",
         principals::path(config).display()
     ))
 }

@@ -33,7 +33,7 @@ pub(super) fn read(config: &Config) -> Result<Vec<Report>, Error> {
     let servers = config.servers().len();
     if objects.len() != servers || (1_u64..).zip(&objects).any(|(id, object)| object["id"] != id) {
         return Err(wrong(&format!(
-            "the input has {} reports, but must have one for each of servers 1 to {servers}",
+            "expected the status of servers 1 to {servers} in that order, but the input has {} JSON objects",
             objects.len()
         )));
     }

@@ -45,8 +45,8 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
     // The server that has watched for the shortest time decides. One that does not say (`None`) sorts first.
     match watched.min() {
         Some((None, id)) => Err(Error::unreachable(format!(
-            "cannot tell whether old keys are still in use, because server {id} does not report how long it has been \
-             tracking them. Run this command on that server's host, or skip the check with --force"
+            "cannot tell whether old keys are still in use, because server {id} did not report when it last loaded its \
+             keys. Run this command on that server's host, or skip the check with --force"
         ))),
         Some((Some(ms), id)) if ms < quiet_ms => Err(Error::no(format!(
             "server {id} was started or reloaded {} s ago, so it cannot tell whether an old key was used before then. \
@@ -70,8 +70,8 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
         if is_asked && servers.iter().all(|server| server.told_by.is_none() && server.stranger.is_none()) {
             return Err(Error::unreachable(
                 "server 1 did not report its keys, and no other server can be reached from this host. If the servers \
-                 are stopped, start them. If they are running, run `ordain status --json` on one of their hosts or \
-                 pods, pipe its output into this command, and add --stdin",
+                 are stopped, start them. Otherwise, run `ordain status --json` on a server's host or pod, and pipe \
+                 the output into this command with --stdin",
             ));
         }
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| check_server(id, server, verb, &is_ready));

@@ -94,12 +94,13 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
     match cause.kind() {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
-            "{name} is not accepting reload requests. It may still be starting, have exited, or be in another network \
-             namespace. If the server runs an older release that does not support this command, restart it instead, \
-             but only after `ordain status --check` succeeds"
+            "{name} is not accepting reload requests. Check that the server has finished starting and is running in \
+             this network namespace. If its release is too old for this command, wait until `ordain status --check` \
+             succeeds, and restart it instead"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
-            "{name} did not answer in time, but may still load the keys; check its disk, and run `ordain status`"
+            "{name} did not answer in time, but may still load the keys; check the server's disk, and run `ordain \
+             status`"
         )),
         _ => Error::unreachable(format!("{name}: {cause}")),
     }

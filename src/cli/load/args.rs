@@ -23,13 +23,13 @@ const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
   ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
-A load test writes real transactions. They consume order numbers and push older records out of retention. Every \
-participant id that the test uses stays in the servers' participant table, whose size is ledger.participants. Each of \
-the --clients also occupies a session during the test.
+A load test writes real transactions. They use up positions in the global order, and make the servers discard older \
+transactions sooner. Every participant id that the test uses stays in the servers' participant table, whose size is \
+ledger.participants. Each simulated client (--clients) also occupies a session during the test.
 
 Latency is measured from the time a request was scheduled to be sent, so stalls are included. The measurement ends at \
-the first answer, even a provisional one. With --workload subscribers, it ends when the last subscriber has read the \
-transaction. For a call, it ends when the result arrives.
+the first answer, even if the transaction's position is not final yet. With --workload subscribers, it ends when the \
+last subscriber has read the transaction. For a call, it ends when the result arrives.
 
 A refused or unanswered request is `lost`, and counts as slower than any answered request. In JSON, \
 offered_latency_us and offered_service_us include the lost requests. The fields latency_us, service_us and a step's \
@@ -63,21 +63,21 @@ in total. `mean` averages all samples, so it reveals a fault that affects only s
 are breakdown.median, breakdown.slowest_hundredth and breakdown.mean. Each contains total_us, parts_us, largest, \
 servers, other_causes and host_paused_us. A column with too few samples is null.
 
-Each row of the breakdown is one part of the latency. The report blames a server or link for a row if three quarters \
-of the requests that were delayed there involve that server or link. This comparison needs the load to be spread over \
-all servers. If a link is blamed for the row `slowest peer`, that link is losing packets.
+Each row of the breakdown is one part of the latency. If three quarters of the requests that were slow in one part \
+involve the same server or link, the report names that server or link as the cause. This works only if the load is \
+spread over all servers. If a link is blamed for the row `slowest peer`, that link is losing packets.
 
-With subscribers, a request counts as `ordered` only once they have read it. A call counts as `ordered` only once its \
-result arrives. A request that times out before then counts as `unanswered`. A call that fails in the service counts \
-as refused, with the reason `failed`. In JSON, workload.incomplete counts both kinds by reason, and \
-workload.answer_us is the latency up to the servers' answer.
+With --workload subscribers, a request counts as `ordered` only once the subscribers have read it. A call counts as \
+`ordered` only once its result arrives. A request that times out before then counts as `unanswered`. A call that fails \
+in the service counts as refused, with the reason `failed`. In JSON, workload.incomplete counts these timeouts and \
+failures by reason, and workload.answer_us is the latency up to the servers' answer.
 
 To use --service, your key needs only write permission. The first id that you list must have a running replica.
 
 The participants of --workload run inside the load generator, and their ids depend on the key that you use. They are \
 not registered, so the servers keep no backlog of unread transactions for them. Our published figures include the \
-cost of those backlogs. To include it too, run `ordain participant add ID --quota 16MiB` for each id in the JSON's \
-participant_ids range. Remove those participants after your tests.
+cost of those backlogs. To measure that cost too, run `ordain participant add ID --quota 16MiB` for each id in the \
+JSON's participant_ids range. Remove those participants after your tests.
 
 --trace, --hist and --report overwrite only files of their own format; for example, --trace can replace an earlier \
 trace. If the disk fills up, the file ends at its last complete line, and the exit status is 1. The files are written \
@@ -104,7 +104,7 @@ pub struct Args {
     /// How long to send at the same rate before measuring
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     pub(super) warmup: Span,
-    /// Run a production-like workload, with 256-byte payloads and 4 participants that have test ids. With
+    /// Run a production-like workload, with 256-byte payloads and 4 test participants. With
     /// `subscribers`, two participants read and acknowledge each transaction. With `calls`, one participant reads the
     /// transaction and returns a result. With `sends`, the transactions are not read
     #[arg(long, value_name = "subscribers|calls|sends", value_parser = workload)]
@@ -135,13 +135,13 @@ pub struct Args {
     /// How participants are chosen: uniformly, or skewed so that the k-th participant has the weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     pub(super) skew: Skew,
-    /// How many of each participant's previous transactions the servers list in an answer [default: 4, or 0 with a
+    /// How many earlier transactions each answer lists per participant [default: 4, or 0 with a
     /// workload]
     #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
     history: Option<u8>,
-    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). Sending payloads prevents servers
-    /// from joining later if their release is too old to support that payload size. Some old releases support no
-    /// payloads, and others only 1,024 bytes [default: 0, or 256 with a workload]
+    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). After the run, a server can join the
+    /// cluster only if its release supports this payload size. Some old releases support no payloads, and others only
+    /// 1,024 bytes [default: 0, or 256 with a workload]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=LONG_DATA_MAX))]
     data_bytes: Option<usize>,
     /// Keep the transactions in the order in which they are sent. This uses one session, with as many requests in
@@ -172,13 +172,13 @@ pub struct Args {
     /// or the call's result
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     pub(super) timeout: Span,
-    /// Write latencies second by second, in the HdrHistogram log format
+    /// Write a latency histogram for each second, in the HdrHistogram log format
     #[arg(long, value_name = "FILE")]
     pub(super) hist: Option<PathBuf>,
     /// Write one JSON line for each request, for `ordain verify`
     #[arg(long, value_name = "FILE")]
     pub(super) trace: Option<PathBuf>,
-    /// Write a self-contained HTML page with the results, charts, settings and machine
+    /// Write a self-contained HTML page with the results, charts, settings and hardware details
     #[arg(long, value_name = "FILE.html")]
     pub(super) report: Option<PathBuf>,
     /// Fail if the p99 latency is above this; lost requests count as the slowest [default with --rate max: 10ms]
@@ -188,8 +188,8 @@ pub struct Args {
     /// fixed rate, 99% must be ordered and every request must be answered [default with --rate max: 100%]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
-    /// Repeat the start times and participants of the run with this seed. Sessions and transaction ids are new in every
-    /// run
+    /// The random seed. Runs with the same seed use the same request start times and participants. Sessions and
+    /// transaction ids are new in every run
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     pub(super) seed: Option<u64>,
     /// Print one JSON object

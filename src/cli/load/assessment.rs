@@ -22,8 +22,8 @@ const AVOIDED_THROUGHOUT: f64 = 0.9;
 const AVOIDED_MIN_S: f64 = 0.25;
 
 const INTERRUPTED: &str = "interrupted: the results cover only part of the run";
-const ABOUT_DECLINES: &str = "declined calls count as ordered, but may be much cheaper for the service than successful \
-     calls. For realistic results, use --data-from with calls that succeed";
+const ABOUT_DECLINES: &str = "the results may look too good, because declined calls count as ordered and may take less \
+     work. For realistic results, use --data-from with calls that succeed";
 const ABOUT_SERVERS: &str = "run `ordain status` to see whether a server is down or excluded as slow. If the servers \
      are healthy, check the network between them and this host";
 
@@ -66,7 +66,7 @@ impl Assessment {
         }
         if let Some((first, last)) = instances {
             let text =
-                format!("the cluster started a new order during the run: instance {last} replaced instance {first}");
+                format!("the cluster's state was replaced during the run (instance {first} became instance {last})");
             warnings.push(text.clone());
             remarks.push(Remark::Flaw(text));
         }
@@ -139,13 +139,13 @@ fn servers(conditions: &Conditions, seconds: f64) -> Vec<Remark> {
         if *avoided_s < AVOIDED_MIN_S || share < AVOIDED_NOTABLY {
             return None;
         }
-        let text = format!("the load failed over from server {id} for {avoided_s:.2} s of {seconds:.2} s");
+        let text = format!("the load generator avoided server {id} for {avoided_s:.2} s of {seconds:.2} s");
         Some(if share >= AVOIDED_THROUGHOUT { Remark::Flaw(text) } else { Remark::Caveat(text) })
     };
     let mut remarks: Vec<_> = conditions.servers.iter().filter_map(remark).collect();
     let are_all_affected = conditions.servers.len() > 1 && remarks.len() == conditions.servers.len();
     if are_all_affected && conditions.servers.iter().all(|server| server.answered > 0) {
-        let advice = "the load failed over from every server, so check the load generator's own network first";
+        let advice = "every server was avoided at times, so check the load generator's own network first";
         remarks.push(Remark::Caveat(advice.to_owned()));
     }
     remarks
@@ -174,11 +174,11 @@ pub(super) fn server_rows(conditions: &Conditions) -> Vec<(String, String)> {
             Participation::Answered => {
                 format!("{:.0} % of the answers", 100.0 * float(server.answered) / float(answered))
             }
-            Participation::NotAsked => "not used in this run, so it may be down".to_owned(),
+            Participation::NotAsked => "not used in this run, and may be down".to_owned(),
             _ => "no answers".to_owned(),
         };
         if server.avoided_s >= 0.001 {
-            text += &format!("; the load failed over from it for {:.3} s", server.avoided_s);
+            text += &format!("; avoided by the load generator for {:.3} s", server.avoided_s);
         }
         rows.push((format!("server {}", server.id), text));
     }

@@ -55,7 +55,7 @@ fn sampled(report: &Report) -> Option<&Breakdown> {
 fn cause(part: Part, culprit: Culprit) -> String {
     match (part, culprit) {
         (Part::Retries, Culprit::Server(server)) => {
-            format!("server {server}, or the network between it and this host")
+            format!("server {server}, or this host's network path to that server")
         }
         (Part::NetworkToServer, Culprit::Server(server)) => {
             format!("the network between this host and server {server}")
@@ -75,10 +75,10 @@ fn hint(part: Part, report: &Report) -> Option<&'static str> {
     match part {
         Part::DiskSync => Some("`ordain status` shows each server's sync times"),
         Part::Participant if is_built_in => Some(
-            "the built-in participants run no application code, so the time was spent in the load generator or on the \
+            "the test participants run no application code, so the time was spent in the load generator or on the \
              network to the servers",
         ),
-        Part::Participant => Some("that part includes the network between the servers and the service's replicas"),
+        Part::Participant => Some("this includes the network time between the servers and your service"),
         _ => None,
     }
 }
@@ -105,7 +105,7 @@ fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
     }
     let paused = percent_of_total(group, group.host_paused);
     if paused >= PAUSED_PERCENT_MIN {
-        text += &format!("; the load generator's host was paused for {paused} % of this time");
+        text += &format!("; the load generator's host was paused for {paused} % of the total");
     }
     text
 }

@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 256 << 20;
 pub(super) fn read(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let all = if path.is_dir() { files(path)? } else { lines(path)? };
     if all.is_empty() {
-        return Err(invalid(path, "it is empty; provide at least one payload"));
+        return Err(invalid(path, "the input is empty; provide at least one payload"));
     }
     Ok(all)
 }

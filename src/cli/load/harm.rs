@@ -56,8 +56,8 @@ pub(super) fn notes(
         );
     } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
-            "this load test uses up sequence numbers of participants {ids}; use --test-ids to avoid affecting real \
-             participants"
+            "this load test uses up sequence numbers of participants {ids}, so real participants with those ids may \
+             stall. Use --test-ids to avoid this"
         ));
     }
     let Rate::PerSecond(rate) = args.rate else {
@@ -80,9 +80,9 @@ pub(super) fn notes(
     // Without one, the load does harm if it fills the retention, and replaces a record before a client gives up.
     if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
-            "a late retry may be refused during this load test. At this rate, the servers remember a transaction for \
-             only {:.1} s, but clients retry for {}. To avoid the refusals, lower --rate, raise ledger.retain_entries \
-             and ledger.retain_parts, or enable the archive (archive.size)",
+            "clients' retries may be refused during this load test. At this rate, the servers remember a transaction \
+             for only {:.1} s, but clients retry for {}. To avoid the refusals, lower --rate, raise \
+             ledger.retain_entries and ledger.retain_parts, or enable the archive (archive.size)",
             records / rate,
             human(timeout)
         ));
@@ -102,8 +102,9 @@ fn table(shape: Shape, requests: f64, config: &Config) -> Option<String> {
     let capacity = config.settings().ledger.participants;
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
-            "up to {} participant ids will remain in use after this load test, and the servers can store only {} \
-             (ledger.participants). Lower --participant-space to use fewer",
+            "this load test leaves up to {} participant ids in a table that can store only {} (ledger.participants). \
+             If the table fills up, the servers refuse transactions for new participants. Lower --participant-space to \
+             use fewer ids",
             grouped(ids.round()),
             grouped(capacity)
         )

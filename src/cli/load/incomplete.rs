@@ -50,8 +50,8 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
     // Up to 1 % of foreign transactions get no warning: they may be the last of an earlier load.
     if 100 * summary.foreign > offered {
         warnings.push(format!(
-            "the participants also read {} transactions from another load test with this key. The extra reads slow the \
-             participants down, so give each load test its own key",
+            "the participants also read {} transactions from another load test with this key. The extra reads can \
+             distort the results, so give each load test its own key",
             grouped(summary.foreign)
         ));
     }
@@ -70,8 +70,8 @@ fn explain(reason: &str, summary: &Summary) -> String {
         }
         // The load's own participants cannot be started.
         NO_REPLICA if summary.registered.is_some() => {
-            "the servers could not reach the built-in participants, so the requests count as unanswered; check the \
-             network between the servers and this host"
+            "the servers could not reach the test participants on this host, so the requests count as unanswered; \
+             check the network between the servers and this host"
                 .to_owned()
         }
         NO_REPLICA => {
@@ -82,7 +82,7 @@ fn explain(reason: &str, summary: &Summary) -> String {
         FAILED => {
             // The reason is another program's, and must not steer the terminal.
             let first = summary.first_failure.as_deref().unwrap_or_default().escape_debug();
-            format!("then failed in the service, so they count as refused (first reason: {first})")
+            format!("the service failed to process them, so they count as refused (first reason: {first})")
         }
         other => other.to_owned(),
     }
