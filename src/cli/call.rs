@@ -87,7 +87,7 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
         )),
         CallError::Send(error) => explained(error, request, tx, Some(token)),
         CallError::Outcome(OutcomeError::Declined(text)) if let Some(shard) = declined_by => {
-            Error::no(format!("the call was declined: {text} (by participant {shard})"))
+            Error::no(format!("the call was declined by participant {shard}: {text}"))
         }
         CallError::Outcome(error) => without_outcome(error, request, tx, token),
         _ => Error::no(error),

@@ -29,8 +29,8 @@ const CHECK_EXAMPLE: &str = "Examples:
 
 The command checks this host's addresses, memory, ports, disk space, journal, archive directory and permissions. It \
 also checks the number of servers in the file. It is safe to run while the server is running, and exits with the same \
-status as `serve` would. If no server belongs on this host, the command checks only the file, and prints a warning. It \
-does not check the resource limits of a systemd unit, or whether AF_XDP can be attached.";
+status as `serve` would. If none of the servers is configured for this host, the command checks only the file, and \
+prints a warning. It does not check the resource limits of a systemd unit, or whether AF_XDP can be attached.";
 const SHOW_EXAMPLES: &str = "Examples:
   ordain config show d/ordain.toml
   ordain config show d/ordain.toml --set ledger.profile=laptop --json";
@@ -158,9 +158,8 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
     let running = preflight::running_here(config);
     if let Some(id) = (running - listed).into_iter().next() {
         return Err(Error::usage(format!(
-            "{path}: server {id} runs on this host, but is not listed in the file. Put the previous list of servers \
-             back. You cannot change the number of servers by editing the file and restarting; to resize the cluster, \
-             use `ordain restore --lossless`"
+            "{path}: server {id} runs on this host, but is not listed in the file. Undo your change to the list of \
+             servers. To resize the cluster, use `ordain restore --lossless` instead"
         )));
     }
     let present = running | hosts.here;

@@ -22,13 +22,14 @@ pub(super) const HELP: &str = "Examples:
   ordain journal export d/archive-1 --json > order.jsonl
   ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      # shows which source is the newest
 
-Given journals or backups, the command exports the newest of them. It prints the transactions in the format of \
-`ordain query stream`, including those that are past retention but still in a participant's backlog (not yet \
-acknowledged). It then lists the registered participants, in the format of `ordain participant list --votes`. If a \
+If the sources are journals or backups, the command exports the newest source. It prints the transactions in the \
+format of `ordain query stream`. Expired transactions are included if a registered participant has not acknowledged \
+them. The command then lists the registered participants, in the format of `ordain participant list --votes`. If a \
 journal is damaged, the command reads from the newest intact checkpoint until it reaches the damage.
 
-Given archives, the command prints every transaction once for each instance of the cluster, even transactions that a \
-restore discarded. It warns about order numbers that none of the archives contains.
+If the sources are archives, the command prints every transaction, including those that a restore discarded. If the \
+cluster has been restored, the command prints the history of each instance id separately. It warns about order numbers \
+that are missing from all the archives.
 
 Read errors and a summary of each source go to standard error.
 
@@ -55,14 +56,14 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     if retained_from.get() > 1 {
         let kept = older.len();
         out::note(format_args!(
-            "ordain: the export omits transactions below order number {retained_from}, which are past retention, \
-             except for {kept} that a registered participant has not yet acknowledged"
+            "ordain: the export is complete only from order number {retained_from}, because older transactions have \
+             expired. It also includes {kept} older transactions that a registered participant has not acknowledged"
         ));
     }
     if let count @ 1.. = recovered.undecided() {
         out::note(format_args!(
-            "ordain: the export omits {count} transactions that were still in progress, because these files do not \
-             show whether or where they were ordered"
+            "ordain: the export omits {count} transactions that were still in progress. These files do not show \
+             whether the cluster went on to order those transactions"
         ));
     }
     for line in older.values() {
@@ -115,7 +116,7 @@ fn read_all(
         }
         if page.next <= page.from {
             return Err(Error::no(format!(
-                "the export stopped at an invalid transaction (number {}); export from another journal or backup",
+                "the export stopped because transaction {} is invalid; export from another journal or backup",
                 page.next
             )));
         }

@@ -44,7 +44,7 @@ pub struct Fork {
 
 impl fmt::Display for Fork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the first history has {}, whereas the second has {}", self.ours, self.theirs)
+        write!(f, "the first history has transaction {}, whereas the second has {}", self.ours, self.theirs)
     }
 }
 

@@ -70,8 +70,8 @@ impl<F: Files> Store<F> {
         }
         if !lost.is_empty() {
             self.log.notes.push(format!(
-                "the files with order numbers {lost} were deleted by another process. This server will fetch them \
-                 from the other servers, if they still have them"
+                "another process deleted the archive files with order numbers {lost}. This server will try to fetch \
+                 those files from the other servers"
             ));
             self.history.lost = self.history.lost.with(&lost);
         }

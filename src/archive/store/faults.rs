@@ -78,7 +78,7 @@ impl<F: Files> Store<F> {
             self.log.unreadable_at = now.plus(NOTE_EVERY);
             self.log.notes.push(format!(
                 "a file that was just fetched from another server cannot be read: {cause}. The fetch will be retried. \
-                 Check the disk, and the owner and mode of new files"
+                 Check the disk and the permissions of new archive files"
             ));
         }
         self.scrap(name)
@@ -203,10 +203,9 @@ impl<F: Files> Store<F> {
         }
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
-                "{} files were renamed to end in .lost, because they belong to another history, which a rollback of \
-                 the cluster discarded. The files have transaction {}, whereas the cluster has {}. If you want to keep \
-                 the files, copy them elsewhere, because the archive deletes them first when it needs space. To see \
-                 their contents, run `ordain journal export`",
+                "{} files were renamed to end in .lost, because a rollback replaced their transactions with another \
+                 history. The files contain transaction {}, but the cluster has {}. These files are deleted first when \
+                 space runs low, so copy them elsewhere if you need them. `ordain journal export` shows their contents",
                 forks.len(),
                 fork.theirs,
                 fork.ours

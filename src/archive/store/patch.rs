@@ -268,8 +268,8 @@ impl<F: Files> Store<F> {
         let Some(Fetch { question, .. }) = self.history.fetch.take() else { return };
         self.history.peers.note_answer(&question, &question.numbers.clone().into());
         self.log.notes.push(format!(
-            "the archive of server {} has files from another history. Those files will not be fetched. They have \
-             transaction {}, whereas this archive has {}",
+            "some archive files on server {} conflict with this server's transaction history. Those files will not be \
+             fetched. They contain transaction {}, but this server has {}",
             question.peer, fork.theirs, fork.ours
         ));
     }

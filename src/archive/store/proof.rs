@@ -136,10 +136,9 @@ impl<F: Files> Store<F> {
         }
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
-                "the copied files with order numbers {newly_marked} are not used yet. The server must first verify \
-                 that no rollback discarded their transactions. That check needs the later archive files, so copy \
-                 those too. If you are sure that no rollback discarded the transactions, you can skip the check by \
-                 deleting the empty files that end in .unproven"
+                "the copied files with order numbers {newly_marked} are being ignored, because their transactions may \
+                 have been rolled back. Copy the later archive files too, so that the server can check. If you are \
+                 sure that the transactions were not rolled back, delete the empty *.unproven files instead"
             ));
         }
         for (name, marker) in obsolete {

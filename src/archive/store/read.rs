@@ -268,10 +268,9 @@ impl<F: Files> Store<F> {
         }
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
-            "this server cannot look up the older transactions of participant {participant}, so it redirects those \
-             reads to other servers. Its archive has a gap after order number {}, and the participant may have expired \
-             during the gap. In that case, the participant's sequence numbers would have restarted. If every archive \
-             has the same gap, read those transactions by order number instead",
+            "reads of participant {participant}'s older transactions are being redirected to other servers. This \
+             server's archive has a gap after order number {}, where the participant may have expired and restarted \
+             its sequence numbers. If every server has this gap, read by order number instead",
             file.last
         ));
     }

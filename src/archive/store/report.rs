@@ -259,8 +259,8 @@ impl<F: Files> Store<F> {
         let whose = need.participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"));
         let gone = &survey.gone;
         self.log.notes.push(format!(
-            "the slowest subscriber of {whose} cannot catch up. It still needs some of the transactions numbered \
-             {gone}, and they are missing from every server's archive"
+            "the slowest subscriber of {whose} cannot catch up, because it needs transactions that are missing from \
+             every server's archive. The missing numbers are {gone}"
         ));
     }
 

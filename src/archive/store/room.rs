@@ -246,9 +246,9 @@ impl<F: Files> Store<F> {
         if self.view.now >= self.log.next_shortened_note_at {
             self.log.next_shortened_note_at = self.view.now.plus(NOTE_EVERY);
             self.log.notes.push(format!(
-                "the disk is nearly full, so the oldest files are being deleted before archive.size or archive.age is \
-                 reached. Transactions up to order number {} have been deleted so far. Free up space, or lower \
-                 archive.size. Once there is space, this server will fetch the deleted files from the other servers",
+                "the disk is nearly full, so the oldest archive files are being deleted early (up to order number {} \
+                 so far). Free up space, or lower archive.size. Once there is space, this server will fetch the \
+                 deleted files from the other servers",
                 deleted.last
             ));
         }

@@ -15,15 +15,15 @@ pub(crate) const HELP: &str = "Examples:
   ordain journal copy d/state-1 /mnt/copies/state-1
 
 If the source is an archive, the command verifies and copies each file that is missing or incomplete in DIR. The \
-server can keep running, and you can repeat the command as often as you like. Each run also checks a random 256 MiB of \
-the files already in DIR, and copies any damaged files again. You can copy the archives of several servers into one \
-DIR.
+server can keep running, and you can repeat the command as often as you like. Each run also verifies a random sample \
+(256 MiB) of the files already in DIR, and replaces any that are damaged. You can copy the archives of several servers \
+into one DIR.
 
 With --size, the command keeps the newest archive files that fit, and deletes the older ones from DIR. It never \
 deletes another cluster's files, or files in a server's own archive.
 
-The command refuses to mix the histories from before and after a rollback. After a rollback, move the older files out \
-of DIR, or use a new DIR.
+If the cluster has been rolled back, move the older files out of DIR, or use a new DIR. The command refuses to mix \
+files from before and after a rollback.
 
 If the source is a state directory, the command copies the journal, for use with `ordain restore --lossless`. If the \
 directory contains an archive, the command also copies the files that subscribers still need. The server must be \
@@ -55,7 +55,7 @@ pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error
 fn show_archive(Mirrored { copied, deleted, bytes, flaws }: &Mirrored, to: &Path) -> Result<(), Error> {
     let to = to.display();
     out::line(format_args!(
-        "{to}: {copied} files copied, {deleted} deleted; it now holds {} of archive files",
+        "{to}: {copied} files copied, {deleted} deleted; the archive files now total {}",
         size(*bytes)
     ))?;
     if flaws.is_empty() {
@@ -63,9 +63,9 @@ fn show_archive(Mirrored { copied, deleted, bytes, flaws }: &Mirrored, to: &Path
     }
     let flaws: Vec<String> = flaws.iter().map(ToString::to_string).collect();
     Err(Error::no(format!(
-        "{to} is incomplete: {}. A restore cannot go past a gap. To fill the gap, copy another server's archive into \
-         the same directory. If no server has the missing transactions, take a new backup, so that a restore can start \
-         after the gap. Then move the files from before the gap to another directory",
+        "{to} is incomplete: {}. A restore would stop at the gap. To fill the gap, copy another server's archive into \
+         this directory. If no server has the missing transactions, take a new backup, and move the files that precede \
+         the gap out of this directory",
         flaws.join("; ")
     )))
 }

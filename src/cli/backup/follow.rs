@@ -107,7 +107,7 @@ impl Follow<'_> {
         let Err(cause) = files.list() else { return Ok(Box::new(files)) };
         if matches!(folder.lock(), Ok(None)) {
             let dir = self.dir.display();
-            return Err(Error::no(format!("{dir} is in use by another follower, by a restore or by a server")));
+            return Err(Error::no(format!("{dir} is in use by another follower, a restore or a server")));
         }
         Err(self.stopped(cause.into()))
     }
@@ -136,8 +136,8 @@ impl Follow<'_> {
             by_key.push(Cluster { payload_max, ..Cluster::new(Vec::new(), &Identity::derive(key, LOCAL)?) });
         }
         let status = format!(
-            "{} was restored as instance {successor}. This follower has stopped copying transactions from the old \
-             cluster. It now only watches that cluster, and will report an error if the cluster comes back",
+            "copying has stopped, because {} was used to restore the cluster (as instance {successor}). This process \
+             now only watches the original cluster, and will report an error if that cluster comes back",
             self.dir.display()
         );
         tracing::info!("{status}");
@@ -215,8 +215,8 @@ impl Host for Process<'_> {
     fn header(&self, instance: Instance) -> Header {
         let revoked = self.site.revoked(&[], &[]).unwrap_or_else(|problem| {
             tracing::warn!(
-                "backups continue, but may miss some key revocations. They will include only the revocations in the \
-                 key file, because a server's list of revoked keys cannot be read: {problem}"
+                "backups will list only the revoked keys in the key file, so a restored cluster might accept other \
+                 revoked keys. A server's own list of revoked keys cannot be read: {problem}"
             );
             Revoked::of_keys(&self.site.ring)
         });

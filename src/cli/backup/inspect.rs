@@ -56,7 +56,7 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
         "DAMAGED: some files are corrupt, but another server's archive may have their transactions. If this directory \
          is a copy of an archive, move the damaged files elsewhere and repeat the copy"
     } else {
-        "INCOMPLETE: order numbers are missing. Another server's archive may have them"
+        "INCOMPLETE: some transactions are missing. Look for them in another server's archive"
     };
     out::line(format_args!("result    {verdict}"))?;
     Ok(status_of(&flaws))
@@ -86,12 +86,12 @@ pub(crate) fn export(mut archives: Archives, json: bool) -> Result<Status, Error
     let (branches, mut flaws) = survey(&mut archives)?;
     if let Some(fork) = flaws.iter().find(|flaw| matches!(flaw, Flaw::Forked { .. })) {
         return Err(Error::no(format!(
-            "{fork}. The two histories cannot be exported together. Export the files of one history at a time"
+            "{fork}. Conflicting histories cannot be exported together, so export each history's files separately"
         )));
     }
     if branches.len() > 1 {
         out::warning(
-            "ordain: warning: these files come from several histories, so an order number can appear more than once",
+            "ordain: warning: an order number can appear more than once, because these files span several histories",
         );
     }
     for branch in &branches {

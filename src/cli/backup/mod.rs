@@ -47,10 +47,10 @@ payloads and ids, and the participants' sequence numbers, registrations and back
 transaction that was acknowledged before the command began. Ordering continues during the backup. The state crosses \
 the network encrypted, unless `encryption` is off.
 
-Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. These include \
-all backups of the current instance. Any other backup counts only if it was written under one of this cluster's keys. \
-It must also come from an ancestor of the current instance, or list the same server addresses. If the servers have \
-begun a new order, --keep also keeps the last backup of the previous order.
+Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. It recognizes \
+them by the current instance id. A backup with another id must have been taken with one of this cluster's keys. That \
+backup must also list the same server addresses, unless this cluster was restored from that instance. If the cluster \
+has been reinitialized, --keep also keeps the last backup from before the reinitialization.
 
 The command needs the cluster key. The file is not encrypted, and only its owner may read it. It includes the key \
 revocations that this host knows about. It does not include the keys or the configuration, so back those up \
@@ -59,14 +59,15 @@ separately. If the command fails, its output is unusable, so use `set -o pipefai
 
 With --follow, the command runs as a follower, which keeps a standby directory ready for `ordain restore` at a second \
 site. The follower takes a backup, and then writes every later transaction to the directory until you stop it. The \
-cluster tracks the follower's progress with a cursor, and `ordain participant list` shows the lag. By default, the \
-cluster drops that cursor if the follower falls too far behind. With --quota, the cluster refuses new transactions \
-instead, which limits what a failover can lose. After you restore from the directory, the follower stops copying. It \
-keeps watching the old cluster, and exits with an error if that cluster comes back. See docs/operate/standby.md.
+cluster records the follower's position (its cursor), and `ordain participant list` shows the lag. If the follower \
+falls too far behind, the cluster by default stops holding transactions for it. With --quota, the cluster refuses new \
+transactions instead, which limits what a failover can lose. After you restore from the directory, the follower stops \
+copying. It keeps watching the original cluster, and exits with an error if that cluster comes back. See \
+docs/operate/standby.md.
 
 Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release does not support backups, \
-the follower's directory or cursor is in use, the cluster's history does not match the directory's, or the old cluster \
-came back after a failover; 2 usage error, FILE exists, or --size is too small; 69 no answer in time, or the \
+the follower's directory or cursor is in use, the cluster's history does not match the directory's, or the original \
+cluster came back after a failover; 2 usage error, FILE exists, or --size is too small; 69 no answer in time, or the \
 follower's disk is full or has failed; 77 permission denied.";
 
 /// The size of a standby's directory, unless one is given, and the least.
@@ -88,14 +89,14 @@ pub(super) struct Args {
     /// After the backup, delete all but the newest N of this cluster's backups. FILE must be a directory
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
-    /// Maintain a standby with this name, by continuously copying transactions to FILE, which is then a directory
+    /// Continuously copy transactions to a standby with this name. FILE is the standby's directory
     #[arg(long, value_name = "NAME", value_parser = cursor, conflicts_with_all = ["keep", "server", "instance"])]
     follow: Option<CursorId>,
-    /// With --follow, the most disk space that the directory may use. The oldest files that no restore needs are
-    /// deleted first [default: 10GiB]
+    /// With --follow, the size limit of the directory. The oldest files are deleted first, unless a restore needs them
+    /// [default: 10GiB]
     #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, SIZE_MIN))]
     size: Option<u64>,
-    /// With --follow, make the cluster refuse transactions while the standby is this far behind, such as 16MiB
+    /// With --follow, the standby's maximum lag, such as 16MiB. At this limit, the cluster refuses new transactions
     /// [default: the cluster never waits for the standby]
     #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, QUOTA_MIN))]
     quota: Option<u64>,
@@ -160,8 +161,8 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let site = site::of(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
-            "ordain: warning: the backup continues, but may miss some key revocations. It will include only the \
-             revocations in the key file, because a server's list of revoked keys cannot be read: {problem}"
+            "ordain: warning: the backup will list only the revoked keys in the key file, so a restored cluster might \
+             accept other revoked keys. A server's own list of revoked keys cannot be read: {problem}"
         ));
         Revoked::of_keys(&site.ring)
     });
@@ -219,7 +220,8 @@ impl Transfer<'_> {
 
     fn report(&self, head: &Head, server: ServerId) -> Result<(), Error> {
         let records = head.last.get() + 1 - head.first.get();
-        let contents = format!("instance {} up to number {}, with {records} records", self.header.instance, head.last);
+        let instance = self.header.instance;
+        let contents = format!("instance {instance} up to order number {}, with {records} transactions", head.last);
         Ok(out::result_beside(
             self.path,
             format_args!("{}: backed up {contents}, from server {server}", self.path.display()),

@@ -124,7 +124,7 @@ impl Cost {
             "\ncrash of server {killed} (a pause is the longest time that clients waited with no request answered)\n  \
              pause       {stall_ms:.1} ms for requests sent to the other servers\n  \
              pause       {stall_killed_ms:.1} ms for requests sent to server {killed} and retried elsewhere\n  \
-             timeout     {d_ms:.1} ms until a silent server is suspected (adapts to network delays by default)\n  \
+             timeout     {d_ms:.1} ms of silence before a server is presumed to have failed\n  \
              recovery    {back}\n  \
              CPU time    not measured for server {killed}, because it restarted\n"
         )

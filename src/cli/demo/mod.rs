@@ -205,7 +205,7 @@ fn proof(checked: &Checked, report: &Report) -> String {
         "\nchecked       {ordered} answers: {measured} from the measured run and {warmup} from the warm-up\n\
          order numbers {first} to {last}: no duplicates, {missing}\n\
          participants  {participants} (shards), each of which sees its transactions in the global order\n\
-         histories     {history_entries} links from a transaction to earlier ones, all in the global order\n\
+         histories     {history_entries} references to earlier transactions all match the global order\n\
          order verified\n"
     )
 }

@@ -90,7 +90,7 @@ impl Servers {
         if !is_in_time {
             out::note(
                 "ordain: warning: the servers' archives are not ready yet, because the disk is slow. You can use the \
-                 cluster now, but it has capacity for fewer services until the archives are ready",
+                 cluster now, but it supports fewer services until the archives are ready",
             );
         }
         Ok(())

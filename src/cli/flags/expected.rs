@@ -20,8 +20,8 @@ const REST_WAIT: Span = Span::millis(20);
 /// The flag that names the cluster's instance.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Expected {
-    /// The cluster's instance id, as shown by `ordain status --details`. With this flag, an answer from one server is
-    /// enough. By default, a majority of the servers must agree on the id
+    /// The cluster's instance id, as shown by `ordain status --details`. Without this flag, the command needs a
+    /// majority of the servers to agree on the id. With the flag, one server is enough
     #[arg(long, value_name = "ID", value_parser = parse)]
     pub(crate) instance: Option<Instance>,
 }
@@ -33,8 +33,8 @@ fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Err
     let successor = seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?;
     let cut = of_order(successor, "parent_cut")?;
     Some(Error::no(format!(
-        "--instance {given}: the cluster was restored, and now runs instance {running}. The restore kept instance \
-         {given} up to order number {cut}"
+        "--instance {given}: the cluster was restored, and now runs instance {running}. The restore kept the \
+         transactions up to order number {cut}. To use the restored cluster, pass --instance {running}"
     )))
 }
 

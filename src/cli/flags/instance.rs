@@ -10,7 +10,7 @@ use crate::out;
 /// The flag `--yes`, which means the same for every command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Confirmed {
-    /// Confirm that the instances with these ids are gone for good, and that no server will run them again
+    /// Confirm that the clusters with these instance ids are permanently shut down, and will never run again
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = parse)]
     pub(crate) yes: Vec<Instance>,
 }
@@ -36,17 +36,17 @@ pub(crate) fn parse(text: &str) -> Result<Instance, String> {
 pub(crate) fn differs(given: Instance, running: Instance) -> Error {
     Error::no(format!(
         "--instance {given}: the cluster runs instance {running} instead. Check the id and the server addresses. If \
-         both are right, the cluster has been restored, or has started over with an empty order"
+         both are right, the cluster has been restored or reinitialized"
     ))
 }
 
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "server {server} reports instance {named}, but most of this cluster's servers run a different instance. If \
-         the address of server {server} points to another cluster, correct the address and give that cluster its own \
-         key. Do not stop that cluster's server. If server {server} missed an `ordain restore`, stop the server and \
-         run `ordain install-successor` on its host"
+        "server {server} reports instance {named}, but most of this cluster's servers report a different id. Check the \
+         address of server {server}. If the address belongs to another cluster, leave that server running, correct the \
+         address, and give that cluster its own key. If server {server} missed an `ordain restore`, stop it and run \
+         `ordain install-successor` on its host"
     )
 }
 
@@ -67,9 +67,8 @@ pub(crate) fn remembered(config: &Config) -> Option<Instance> {
 /// Says that this host remembers another instance than the majority's.
 pub(crate) fn disagreement(here: Instance, majority: Instance) -> String {
     format!(
-        "the cluster reports instance {majority}, but the server on this host last belonged to {here}. Either the \
-         cluster has started over with an empty order since then, or another cluster with the same key is now using \
-         these addresses"
+        "the cluster reports instance {majority}, but the server on this host last ran instance {here}. Either the \
+         cluster has been reinitialized since then, or another cluster with the same key is now using these addresses"
     )
 }
 
