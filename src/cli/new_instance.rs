@@ -21,12 +21,12 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
-An instance is one sequence of transactions, numbered from 1, with a unique id. After `ordain init --production`, run \
-this command once for each server, before its first start.
+An instance is a cluster's transaction history, starting at order number 1. Each instance has a unique id. After \
+`ordain init --production`, run this command once for each server, before its first start.
 
-After that, you need this command only to discard the current instance, or when a majority of the servers have lost \
-their state. In the second case, every server logs that the instance is lost. You do not need the command after a \
-clean stop, or after a crash with the journal on. Just start the servers, and they continue the order.
+After that, you need this command only to start over with an empty history. You may have to do so if a majority of the \
+servers lose their state. Every server then logs that the instance is lost. After a clean stop, or after a crash with \
+the journal enabled, just start the servers. They resume where they left off.
 
 A new instance starts empty. Order numbers restart from 1, and clients are notified. To continue from a surviving \
 server or a backup instead, see `ordain restore --help`.
@@ -38,7 +38,7 @@ To replace a lost instance:
   4. Start the servers.
 
 Use --vacant to leave out servers whose hosts are permanently gone, and give every server the same list. Do this only \
-if you need no state from those hosts. The servers that you leave out can join later.
+if you do not need the data on those hosts. The servers that you leave out can join later.
 
 Nothing is deleted. The command moves the server's journal or saved state to a directory named aside-TIME in \
 journal.dir. If you run the command in a terminal without --yes, it asks for confirmation.
@@ -60,16 +60,16 @@ pub struct Args {
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
-const ON_DISK: &str = "This server's state is still on disk. If a majority of the servers have their state, \
-     you do not need a new instance: start those servers, and they continue the existing order. ";
+const ON_DISK: &str = "This server's state is still on disk. If a majority of the servers still have their state, just \
+     start those servers, and the cluster resumes where it left off. ";
 
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
-        "nothing was changed, because this command would discard instance {held} on server {id}. {on_disk}Continue \
-         only if a majority of the servers have lost this instance. If a running server still has transactions, run \
-         `ordain backup FILE --server N` before you stop it. Then confirm with --yes {held}"
+        "nothing was changed. This command would discard server {id}'s transaction history (instance {held}). \
+         {on_disk}Continue only if a majority of the servers have lost that history. If a server is still running, \
+         back it up with `ordain backup FILE --server N` before you stop it. Then confirm with --yes {held}"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error(
@@ -113,8 +113,8 @@ fn prompt(id: ServerId, held: Instance, on_disk: &str) -> Option<Instance> {
         return None;
     }
     out::note(format_args!(
-        "Server {id} belongs to instance {held}. {on_disk}To discard this instance and restart order numbers from 1, \
-         type its id:"
+        "Server {id} belongs to instance {held}. {on_disk}To discard this server's transaction history and restart \
+         order numbers from 1, type the instance id:"
     ));
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line).ok()?;
@@ -135,7 +135,7 @@ fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, 
     }
     if server.damage.is_some() {
         out::warning(format_args!(
-            "ordain: warning: server {id}: its instance file is damaged, so the instance id is read from the server's \
+            "ordain: warning: server {id}'s `instance` file is damaged, so the instance id was read from the server's \
              other files"
         ));
     }
@@ -172,9 +172,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let held = Confirmed::list(&forgotten);
     let moved = server.replace(Next::Nothing)?;
     for (instance, aside) in moved {
-        let of_instance = instance.map_or_else(String::new, |saved| format!(" of instance {saved}"));
+        let of_instance = instance.map_or_else(String::new, |saved| format!(" (instance {saved})"));
         out::note(format_args!(
-            "ordain: server {id}: its journal{of_instance} was moved to {}; delete it when it is no longer needed",
+            "ordain: server {id}'s journal{of_instance} was moved to {}; delete that directory when you no longer need \
+             it",
             aside.display()
         ));
     }

@@ -50,12 +50,12 @@ pub struct Args {
     /// How many earlier transactions to list for each participant
     #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
-    /// Also wait up to --timeout for each participant's outcome (its reply), and print it. If a participant publishes
-    /// several outcomes for one transaction, NUMBER selects which to print [default: 0]
+    /// Also wait up to --timeout for each participant's result, and print the results. If a participant publishes
+    /// several results for one transaction, NUMBER selects which result to print [default: 0]
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
     outcome: Option<u8>,
-    /// Print a provisional position as soon as there is one, and then the final position. The servers give provisional
-    /// positions only with insurance.mode = deadline
+    /// Print the transaction's likely position early, and then its final position. The early position requires the
+    /// server setting insurance.mode = deadline
     #[arg(long)]
     provisional: bool,
     /// Print the result as one line of JSON, in the format that `ordain verify` reads. With --provisional, any
@@ -74,8 +74,8 @@ pub(crate) struct Request {
     /// The transaction's id, as 32 hexadecimal digits or a UUID [default: a random id]
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     pub(crate) tx: Option<TxId>,
-    /// Prevent a retry of --tx from being ordered twice. Use the token that the first attempt printed. If you do not
-    /// have that token, build one in the form INSTANCE-NUMBER from the instance id and any order number that was
+    /// Prevent a retry from creating a duplicate transaction. Use the token that the first attempt printed. If you have
+    /// lost the token, pass INSTANCE-NUMBER, where INSTANCE is the cluster's instance id and NUMBER is any order number
     /// assigned before the first attempt
     #[arg(long, value_name = "TOKEN", requires = "tx")]
     pub(crate) retry_token: Option<RetryToken>,
@@ -83,8 +83,8 @@ pub(crate) struct Request {
     /// are reserved for tests
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
-    /// The transaction's payload, up to the servers' write.data_max (at most 64,000 bytes). Participants receive it
-    /// through their subscriptions
+    /// The payload to deliver to the participants. The server setting write.data_max limits its size, which can never
+    /// exceed 64,000 bytes
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     data: Option<OsString>,
     /// Read the payload from a file, or from standard input with `-`
@@ -273,7 +273,7 @@ fn print_outcomes(
         let outcome = match outcomes.wait(&place.ticket(), id, number, args.request.timeout) {
             Ok(outcome) => outcome,
             Err(error) => {
-                out::note(format_args!("ordain: no outcome from participant {id}"));
+                out::note(format_args!("ordain: no result from participant {id}"));
                 failure.get_or_insert(error);
                 continue;
             }
@@ -337,8 +337,8 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
     let token = args.retry_token?;
     Some(Error::no(format!(
         "--retry-token belongs to instance {}, but the cluster runs instance {running}. Either the token is wrong, \
-         or the cluster was restored or reset after the token was issued. Check whether the participants have the \
-         transaction, and retry without --retry-token only if they do not",
+         or the cluster was restored or reset after the token was issued. Check whether the participants received the \
+         transaction. If they did not, retry without --retry-token",
         token.instance()
     )))
 }

@@ -43,24 +43,24 @@ const ADD: &str = "Examples:
   ordain participant add 7 --cursor replica-2 --drop-after 30s --config d/ordain.toml
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
-Add a participant before its first transaction. If you add it later, its backlog starts with the most recent of its \
-transactions that the servers still have. Those transactions may fill up to half of the backlog. All backlogs together \
-must fit in `ledger.backlog`.
+Register a participant before you send it any transactions. The servers then keep its unacknowledged transactions in a \
+backlog. If you register it later, the backlog starts with recent transactions that the servers still have, up to half \
+of the backlog's capacity. All backlogs together must fit in `ledger.backlog`.
 
 In a backlog, a transaction takes 35 bytes, plus 12 bytes per participant. A payload adds its own size and 8 bytes. \
 The total is stored in 64-byte cells that hold 60 bytes each. So a transaction with two participants and a 256-byte \
 payload takes 384 bytes.
 
 A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
-until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which must be acknowledged \
-too. All of a participant's cursors share one quota. To change the quota, pass --quota, and name any one of the \
-cursors with --cursor.";
+until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which also holds transactions \
+until a reader acknowledges them. All of a participant's cursors share one quota. To change the quota, pass --quota, \
+and name any one of the cursors with --cursor.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
 
 A participant normally acknowledges for itself. Acknowledge only transactions that the participant has applied: the \
-servers may delete acknowledged transactions once they are past retention.";
+servers may delete acknowledged transactions when the retention limit is reached.";
 
 const FAIL: &str = "Example:
   ordain participant fail 7 341 --reason 'the report is too large' --config d/ordain.toml
@@ -71,14 +71,15 @@ skip the call.
 
 If the call hangs, the replicas log its number. If the call crashes the replicas, let them restart a few times, and \
 then run `ordain participant list`. The call's number is the value in the `acknowledged` column plus 1. You cannot \
-fail a call that has already succeeded. Your key must be allowed to read the service, and to act for it. The command \
-is safe to repeat.
+fail a call that has already succeeded. Your key needs the `read.allowed` and `act.allowed` permissions for the \
+service. The command is safe to repeat.
 
-If the call is a retry with an earlier call's id, only the retry fails, and the earlier call keeps its effects.
+If the call is a retry of an earlier call with the same id, only the retry fails. The earlier call is not undone.
 
-Take care if the service has already sent its decision on the call (its verdict) to shards that commit separately. The \
-failure replaces the verdict, but those shards keep any changes that they have already made. If one of their replicas \
-reaches the call later, it stops, and you must rebuild it from a copy of a peer's database.";
+Take care if other shards use this service's decision on the call (its verdict), but commit separately. If the service \
+has already sent the verdict, this command replaces it with a failure, but does not undo the changes on those shards. \
+Any replica of those shards that reaches the call later will stop. You must then rebuild that replica from a copy of \
+another replica's database.";
 
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
@@ -103,9 +104,9 @@ one of the service's replicas.
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
 
-Once a participant is unregistered, the servers no longer keep a backlog for it. They may delete its transactions once \
-those are past retention, even if it has not applied them. New transactions for the participant still get sequence \
-numbers as before.";
+Once a participant is unregistered, the servers no longer keep a backlog for it. When the retention limit is reached, \
+the servers may delete transactions that the participant has not applied. New transactions for the participant still \
+get sequence numbers as before.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -121,15 +122,15 @@ enum Command {
     Add {
         #[command(flatten)]
         which: Which,
-        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota. A new participant has
-        /// no quota if the servers have archives. Otherwise it gets 1/16 of ledger.backlog [default: unchanged]
+        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota. If archiving is
+        /// enabled, a new participant has no quota. Otherwise, its quota is 1/16 of ledger.backlog [default: unchanged]
         #[arg(long, value_name = "SIZE", value_parser = quota)]
         quota: Option<u64>,
-        /// Start a new cursor after this sequence number [default: at the slowest cursor]
+        /// Start a new cursor after this sequence number [default: the position of the participant's slowest reader]
         #[arg(long, value_name = "SEQ", requires = "cursor", value_parser = |text: &str| number(text, 0..=u64::MAX))]
         after: Option<u64>,
-        /// Let the servers drop this cursor once it has been stuck for this long. They drop it only if the backlog runs
-        /// out of space. Pass `never` to turn this off [default: `never` for a new cursor, otherwise unchanged]
+        /// If the backlog runs out of space, let the servers drop this cursor after it has been stuck for TIME. Pass
+        /// `never` to turn this off [default: `never` for a new cursor, otherwise unchanged]
         #[arg(long, value_name = "TIME", requires = "cursor", value_parser = drop_after)]
         drop_after: Option<Span>,
         #[command(flatten)]
@@ -156,7 +157,7 @@ enum Command {
         #[arg(value_parser = |text: &str| number(text, 1..=u64::MAX))]
         seq: u64,
         /// The error message that the caller receives
-        #[arg(long, value_name = "TEXT", default_value = "an operator has failed this call")]
+        #[arg(long, value_name = "TEXT", default_value = "an operator marked this call as failed")]
         reason: String,
         #[command(flatten)]
         at: At,
@@ -173,7 +174,7 @@ enum Command {
         #[command(flatten)]
         at: At,
     },
-    /// Unregister a participant or remove a cursor, and free the transactions that were kept only for it
+    /// Unregister a participant or remove a cursor, so that the servers stop keeping transactions for it
     #[command(after_help = REMOVE)]
     Remove {
         #[command(flatten)]
@@ -239,7 +240,7 @@ fn quota(text: &str) -> Result<u64, String> {
     if text == "none" {
         return Ok(CursorOptions::NO_QUOTA);
     }
-    let allowed = format!("allowed: {} or more (bytes, or with KiB, MiB, GiB), or none", size(QUOTA_MIN as u64));
+    let allowed = format!("specify `none`, or {} or more (in bytes, KiB, MiB or GiB)", size(QUOTA_MIN as u64));
     let bytes = units::read(text, Measure::Size).map_err(|flaw| format!("{flaw}; {allowed}"))?;
     if bytes >= QUOTA_MIN as u64 { Ok(bytes) } else { Err(allowed) }
 }
@@ -318,9 +319,9 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
-            "The call may still succeed. An earlier multi-shard call is not decided yet, and a replica may have run \
-             both calls speculatively. If so, that replica's vote overrides this command. To check the result, \
-             restart the replicas and run this command again."
+            "However, the call may still succeed. A replica may already have run it speculatively while waiting for an \
+             earlier multi-shard call. In that case, the replica's result overrides this command. To find out, restart \
+             the replicas and run this command again."
         ))?;
     }
     Ok(())
@@ -337,7 +338,7 @@ fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
         return Ok(());
     }
     let names = names.join(", ");
-    Err(Error::no(format!("{id} has no unnamed cursor; pass --cursor with one of: {names}")))
+    Err(Error::no(format!("{id} has only named cursors; pass --cursor with one of: {names}")))
 }
 
 /// If `id` has no name, the names of all cursors of its participant. The unnamed cursor's is empty.

@@ -83,9 +83,9 @@ impl Page<'_> {
         }
         page += "<h2>Rate, refusals and failovers over time</h2>\n";
         page += &charts::svg(self.timeline, report.longest_gap_ms.by_server.len())?;
-        page += "<p>Ordered requests are plotted at the time of their answer, and all others at the time they were \
-                 scheduled. A failover means that the load generator switched to other servers, because one server \
-                 refused requests or did not answer in time. A slow or lossy network can also cause a failover.</p>\n";
+        page += "<p>A successful request is plotted at the time of its answer. A failed request is plotted at its \
+                 scheduled time. A failover means that a server refused requests or did not answer in time, so the \
+                 load generator switched to other servers. A slow or lossy network can also cause a failover.</p>\n";
         page += &self.failovers();
         if self.log.has_requests() {
             page += "<h2>Latency, measured from each request's scheduled time</h2>\n";
@@ -132,7 +132,7 @@ impl Page<'_> {
         events.extend(self.timeline.events.iter().map(|(at, text)| (*at, ordain_hist::events::shown(text))));
         events.sort();
         let mut rows: Vec<_> = events.into_iter().map(|(at, text)| (format!("{:.3} s", seconds(at)), text)).collect();
-        for (count, what) in [(more, "shorter failovers"), (self.timeline.dropped, "still shorter ones, not drawn")] {
+        for (count, what) in [(more, "shorter failovers"), (self.timeline.dropped, "more failovers, not plotted")] {
             if count > 0 {
                 rows.push(("and".to_owned(), format!("{count} {what}")));
             }

@@ -123,7 +123,7 @@ pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
 /// The result of a search, and the rest of the sentence: what confirmed it.
 pub(super) fn best(result: &LoadResult) -> (String, String) {
     let Some(best) = result.best else {
-        return ("none".to_owned(), ": no rate was confirmed; the results are from the last step".to_owned());
+        return ("none".to_owned(), ": no rate was confirmed. The results are from the last step".to_owned());
     };
     let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
@@ -133,7 +133,7 @@ pub(super) fn best(result: &LoadResult) -> (String, String) {
     );
     (
         format!("{}/s", grouped(best.round())),
-        format!(", confirmed for {:.1} s ({above}); the results are from that step", result.report.seconds),
+        format!(", sustained for {:.1} s ({above}). The results are from that step", result.report.seconds),
     )
 }
 
@@ -160,9 +160,10 @@ fn counted(report: &Report) -> String {
     text
 }
 
-/// The name of a refusal, explained if no server gave it.
+/// The words that follow a count of refusals: their reason, explained if no server gave it.
 pub(super) fn reason_text(reason: &str) -> String {
-    if reason == HELD_BACK { format!("{reason} (never sent, because of backpressure)") } else { reason.to_owned() }
+    let explanation = if reason == HELD_BACK { " (not sent due to backpressure)" } else { "" };
+    format!("with reason {reason}{explanation}")
 }
 
 /// Milliseconds, in a readable unit.
@@ -172,7 +173,7 @@ pub(super) fn of_millis(ms: f64) -> String {
 }
 
 /// What the row of hiccups shows.
-pub(super) const HICCUPS: &str = "pauses of the load generator's host, as seen by an idle thread";
+pub(super) const HICCUPS: &str = "pauses of the load generator's host, measured by an idle thread";
 
 /// A sentence if this host has paused for so long that the slowest requests may show that, rather than the cluster.
 pub(super) fn note_on_hiccups(report: &Report, hiccups: Percentiles) -> Option<String> {
@@ -250,7 +251,7 @@ fn table_under(report: &Report, conditions: &Conditions) -> String {
     }
     if report.provisional > 0 {
         text += &format!(
-            "provisional   {} answers were provisional: {} were later confirmed, and {} corrected\n",
+            "provisional   {} positions reported early: {} later confirmed, {} corrected\n",
             grouped(report.provisional),
             grouped(report.confirmed),
             grouped(report.corrected)
@@ -301,13 +302,13 @@ fn late_sends(report: &Report) -> Option<String> {
     let share = format!("send lag accounts for {lag} of the p99 latency of {latency}");
     Some(if report.breakdown.as_ref().is_some_and(|breakdown| breakdown.is_backpressured) {
         format!(
-            "backpressure delayed the requests: {share}. The limit on requests in flight was reached. Raise --clients \
-             if the servers are far away; otherwise lower --rate"
+            "backpressure delayed the requests: {share}. The clients reached their limit on requests in flight. If the \
+             network latency to the servers is high, raise --clients. Otherwise, lower --rate"
         )
     } else {
         format!(
-            "the generator itself was late: {share}. For the latency without this lag, see the row `from send to \
-             answer`. Lower --rate, or run the generator on a dedicated CPU core of a quiet host"
+            "the generator itself was late: {share}. The row `from send to answer` excludes this lag. To reduce the \
+             lag, lower --rate, or give the generator its own CPU core on an idle host"
         )
     })
 }
@@ -317,8 +318,8 @@ fn late_sends(report: &Report) -> Option<String> {
 pub fn refusals(report: &Report) -> Option<String> {
     let refused: u64 = report.refused.values().sum();
     let named = |(name, count): (&&'static str, &u64)| match remedy(name) {
-        Some(remedy) => format!("{name} {} ({remedy})", grouped(count)),
-        None => format!("{name} {}", grouped(count)),
+        Some(remedy) => format!("{} with reason {name} ({remedy})", grouped(count)),
+        None => format!("{} with reason {name}", grouped(count)),
     };
     let reasons: Vec<String> = report.refused.iter().map(named).collect();
     let other_causes = if report.refused.contains_key(Refusal::Overloaded.name()) { ALSO_OVERLOADS } else { "" };
@@ -328,7 +329,7 @@ pub fn refusals(report: &Report) -> Option<String> {
 
 /// The causes of `overloaded` that a lower rate does not fix.
 const ALSO_OVERLOADS: &str =
-    ". Other clients, or a slow server, disk or archive, can also cause overload; check with `ordain status --details`";
+    ". Overload can also come from other clients or a slow server, disk or archive; see `ordain status --details`";
 
 /// A warning if requests were unanswered.
 fn silence(report: &Report) -> Option<String> {
@@ -339,24 +340,24 @@ fn silence(report: &Report) -> Option<String> {
         return None;
     }
     let said = report.said.iter().map(|(name, count)| match remedy(name) {
-        Some(remedy) => format!("{name} {} times ({remedy})", grouped(count)),
-        None => format!("{name} {} times", grouped(count)),
+        Some(remedy) => format!("`{name}` {} times ({remedy})", grouped(count)),
+        None => format!("`{name}` {} times", grouped(count)),
     });
     let said: Vec<String> = said.collect();
     let said = if said.is_empty() {
-        "the servers gave no reason. Run `ordain status` to see which servers are up. If the cluster is healthy, check \
+        "The servers gave no reason. Run `ordain status` to see which servers are up. If the cluster is healthy, check \
          the network from this host, or raise --timeout"
             .to_owned()
     } else {
-        format!("the servers replied {}", said.join("; "))
+        format!("The servers replied {}", said.join("; "))
     };
     let never_sent = never_sent(report);
     let unanswered = grouped(unanswered);
     Some(match report.ordered + placed {
-        0 => format!("nothing was ordered, and {unanswered} requests timed out{never_sent}; {said}"),
+        0 => format!("nothing was ordered, and {unanswered} requests timed out{never_sent}. {said}"),
         _ => {
             format!(
-                "{unanswered} of {} requests timed out (the percentiles count them as the slowest); {said}",
+                "{unanswered} of {} requests timed out, and count as the slowest requests in the percentiles. {said}",
                 grouped(report.offered)
             )
         }
@@ -367,24 +368,27 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "not sent, because the servers applied backpressure or large answers filled the socket buffer. Lower \
-             --rate, unless the cause was a cluster outage or a pause of this host",
+            "these were never sent, because of backpressure from the servers or a full socket buffer. Unless the \
+             cluster was down or this host paused, lower --rate",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
         return Some(match cause {
             Cause::Backlogged(_) | Cause::OrderBacklogged => {
-                "a registered participant has fallen behind; see `ordain participant list`, or use --test-ids"
+                "a participant has too many unacknowledged transactions; see `ordain participant list`, or use \
+                 --test-ids"
             }
             Cause::Forbidden => {
-                "write.allowed does not let this key write to these participants; see `ordain keygen --write`"
+                "the write.allowed setting does not let this key write to these participants; see `ordain keygen \
+                 --write`"
             }
             Cause::DataTooLong => {
-                "raise write.data_max on all servers, lower --data-bytes, or use smaller payloads in --data-from"
+                "the payloads are too large; raise write.data_max on all servers, lower --data-bytes, or use smaller \
+                 payloads in --data-from"
             }
             Cause::QuotaTooSmall(_) | Cause::OrderQuotaTooSmall => {
-                "one transaction would fill more than half of a backlog quota; raise the quota with `ordain \
-                 participant add --quota`, or send smaller payloads"
+                "a single transaction would fill more than half of a participant's backlog quota; raise the quota with \
+                 `ordain participant add --quota`, or send smaller payloads"
             }
             Cause::DataUnsupported => "upgrade all servers, or use --data-bytes 0",
             Cause::OutOfTurn => "with --in-order, a failed request also fails all later requests in flight",
@@ -396,22 +400,22 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     Some(match refusal {
         Refusal::Overloaded => "lower --rate",
         Refusal::NoQuorum => "most servers are down or unreachable; `ordain status` shows which ones",
-        Refusal::NotMember => "these servers are not currently members of the cluster; their logs say why",
+        Refusal::NotMember => "the servers that replied are not currently cluster members; their logs say why",
         Refusal::WindowExceeded => "lower --rate, or raise --clients",
         Refusal::SessionUnknown => "the sessions expired, for example after a long pause or outage; run the test again",
         Refusal::SessionsFull => SESSIONS_FULL,
         Refusal::ParticipantsFull => {
             "lower --participant-space, or raise the limit on participant ids that `ordain status` shows"
         }
-        Refusal::WrongInstance => "the cluster started a new order; run the test again",
+        Refusal::WrongInstance => "the cluster was reset or restored; run the test again",
         Refusal::Version => "use a client from the same release as the servers",
         Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::Malformed => return None,
     })
 }
 
 /// What to do when the session table is full.
-const SESSIONS_FULL: &str = "keep --clients below ledger.sessions_per_key, or wait for the sessions of earlier runs to \
-     expire (ledger.session_ttl, 60 s by default). Clients with other keys may also have used up ledger.sessions";
+const SESSIONS_FULL: &str = "too many client sessions are open. Keep --clients below ledger.sessions_per_key, or wait \
+     for the sessions of earlier runs to expire (60 s by default). The cluster-wide limit is ledger.sessions";
 
 #[cfg(test)]
 mod tests {
@@ -445,7 +449,7 @@ mod tests {
             ["latency", "lost", "lost", "lost", "lost", "lost", "lost"]
         );
         let why = warnings(&report).join("\n");
-        assert!(why.contains("the servers replied no_quorum 120 times (most servers are down or unreachable"), "{why}");
+        assert!(why.contains("servers replied `no_quorum` 120 times (most servers are down or unreachable"), "{why}");
         let held = Report { refused: [(HELD_BACK, 9)].into(), ..report.clone() };
         assert!(held.is_unanswered() && warnings(&held) == [why]);
         // The cluster has died during the run, and requests waited for it before they were sent.
@@ -477,7 +481,8 @@ mod tests {
         let report = Report { offered: 100, refused, ..Report::default() };
         let text = refusals(&report).unwrap();
         assert!(text.starts_with(&format!("{} of 100 requests were refused", 2 * Refusal::ALL.len())), "{text}");
-        assert!(text.contains("sessions_full 2 (keep --clients below ledger.sessions_per_key, or wait"), "{text}");
+        assert!(text.contains("2 with reason sessions_full (too many client sessions are open. Keep"), "{text}");
+        assert!(text.contains("--clients below ledger.sessions_per_key, or wait"), "{text}");
         assert!(!text.contains('\n') && !text.contains("  "), "{text}");
         assert_eq!(refusals(&Report::default()), None);
     }

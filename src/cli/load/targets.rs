@@ -153,7 +153,7 @@ impl Targets {
             let what = if latency.p99().ns().is_some() {
                 "p99"
             } else {
-                "the maximum latency (used instead of p99 in a run with so few requests)"
+                "there were too few requests to compute p99, and the maximum latency"
             };
             return Some(format!("{what} is {}, above the target of {}", readable(measured), human(target)));
         }
