@@ -65,15 +65,16 @@ table shows the eight that have used the most of their quotas.
       power cut, or that a participant is near its quota or backlogged.
   1   The cluster is ordering transactions, but has a problem, which the line
       names. For example, a replica has stopped, a service is stalled, or a
-      reader of the entire order has a full backlog. A service is stalled if a
-      call has waited 10 s and no replica has made progress. Add
+      subscriber to all transactions has a full backlog. A service counts as
+      stalled if a call has waited 10 s and no replica has made progress. Add
       --ignore-services to check only whether a server may be stopped.
   69  The cluster is not ordering transactions, or too few servers answer to
       tell.
   77  This user may not read the key or the stats files.
 
-With --check --json, the line has the fields exit, orders, well (true if exit is
-0) and why. Programs should read --json and the exit status, not the text.
+With --check --json, the line has four fields: `exit` (the exit status),
+`orders` (whether the cluster is ordering), `well` (true if `exit` is 0) and
+`why` (the text). Programs should not parse the text.
 
 --json prints these fields for each server. The suffix of a name is its unit,
 and null means unknown.
@@ -103,27 +104,29 @@ and null means unknown.
                  the principal that uses the most
   safe_to_stop   whether this server may be stopped. If true, all servers are
                  members and none is suspected. The others would keep ordering,
-                 and would still have every transaction that cursors need
+                 and would still have every transaction that registered
+                 readers need
   d_ns           the failure timeout, D. d_parts: two network hops, the
                  retransmission timeout (eta_ns, counted twice), the reordering
                  window (omega_ns), the relay delay, and this server's worst
-                 incoming delay; over_d: how many entries took longer than D,
-                 out of `completions`
+                 incoming delay; over_d: how many messages between servers took
+                 longer than D, out of `completions`
   insurance      the current failure handling: off, quorum or deadline.
-                 Provisional answers are suspended in deadline_without_clock
-                 (cluster time is not trusted, or is far behind the timestamps)
-                 and deadline_without_bound (D is unknown, or at bound.ceil)
+                 Two more values mean that provisional answers are suspended:
+                 deadline_without_clock (cluster time is not trusted, or is far
+                 behind the timestamps) and deadline_without_bound (D is
+                 unknown, or has reached bound.ceil)
   provisional    answers sent before they were final. corrected: how many were
                  wrong; misorders: how often the provisional order differed from
                  the final order
-  case2          deadline misses, counted in every mode: entries that this
+  case2          deadline misses, counted in every mode: messages that this
                  server would have misordered if it ordered by deadline
                  (timestamp + D + eps_ns). It gives the misses (found) out of
-                 the entries checked (judged), their rate with 95 % confidence
+                 the messages checked (judged), their rate with 95 % confidence
                  bounds (rate_min, rate_max), and their causes
   epoch_changes  the last 32 epoch changes of this process (epoch_changes_total
                  counts all). Each has a reason (suspected, admit, drain,
-                 reopen, slow), how long the oldest entry had waited
+                 reopen, slow), how long the oldest message had waited
                  (blocked_ns), and a wall-clock time in ns (at)
   flow           flow control. window: how many requests this server's clients
                  may have in flight; lag_ns: the delivery lag here;
@@ -131,7 +134,7 @@ and null means unknown.
                  target_ns: the target lag; shares: the busiest principals
   retention      how many seconds of records (records_s) and transaction ids
                  (ids_s) are retained, or null if none has been dropped yet.
-                 retries_checked: a retry that arrives later than that is
+                 retries_checked: a retry that arrives after that time is
                  answered from an archive or refused, and never ordered twice
   data           payloads. in_force: the cluster has had a payload or a
                  registered participant, so older releases cannot join;
@@ -139,17 +142,18 @@ and null means unknown.
                  retain_data_bytes and backlog_bytes; memory_lacking_bytes: the
                  extra memory needed before delivery can resume
   backlogs       the number of registered participants, and their quotas_bytes
-                 out of limit_bytes. fullest: up to eight cursors, with the
+                 out of limit_bytes. fullest: up to eight readers, with the
                  fields of `ordain participant list --json`; standstills: up to
                  four stalled services, each with participant, waited_s, and
                  whether a replica is listening
   archive        state: off, working, full, failed, or waiting (for its disk).
                  in_force: a majority has an archive, so backlogs need no quota;
-                 bytes out of limit_bytes; needed_bytes: what cursors still
-                 need; oldest, synced: order numbers; reach_s: the age of the
-                 oldest transaction; missing: transactions missing in between;
-                 lacks_needed: a cursor needs missing transactions; has_needed:
-                 it has everything that cursors need; damaged, unreadable:
+                 bytes out of limit_bytes; needed_bytes: what registered readers
+                 still need; oldest, synced: the oldest and newest order numbers
+                 on disk; reach_s: the age of the oldest transaction; missing:
+                 transactions missing from that range; lacks_needed: a reader
+                 needs missing transactions; has_needed: the archive has
+                 everything that readers need; damaged, unreadable:
                  counts of files; lost: transactions deleted before the size or
                  age limit was reached; hole: the newest gap that all archives
                  share (first, last), and the total missing in such gaps;
@@ -201,11 +205,11 @@ and null means unknown.
                  from delivery until the answer was in a datagram. In JSON, all
                  names except order end in _wait. Both ring and answer are 0 if
                  one worker thread runs both roles, because it reads the clock
-                 only once per turn
-  loop           each worker thread's turns (passes through its event loop).
-                 idle: turns without work; busy: turns with work; pressed:
-                 overloaded turns, which left input waiting or found an output
-                 queue full; longest_turn_us: the longest busy turn
+                 only once per event-loop iteration
+  loop           each worker thread's event loop. turns: all iterations; idle:
+                 iterations without work; busy: iterations with work; pressed:
+                 overloaded iterations, which left input waiting or found an
+                 output queue full; longest_turn_us: the longest busy iteration
   errors         the distinct errors and warnings in the server's log. Restarts
                  are listed too (started_anew, peer_started_anew), and are
                  normal";

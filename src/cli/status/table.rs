@@ -76,7 +76,7 @@ fn head(report: &Report, page: &mut Page) {
     if let Some(parent @ 1..) = super::condition::of_order(report, "parent")
         && let Some(cut) = super::condition::of_order(report, "parent_cut")
     {
-        page.line(format_args!("  parent     {parent:016x}, up to order number {cut}"));
+        page.line(format_args!("  restored   from instance {parent:016x}, up to order number {cut}"));
     }
     for slow in &report.slow {
         page.line(format_args!("  slow       {}", slow.words()));
@@ -113,8 +113,10 @@ fn clock_lines(report: &Report, page: &mut Page) {
     let error = or_dash(clock.error_ns.map(micros));
     let eps = or_dash(report.eps_ns.map(micros));
     page.line(format_args!(
-        "  clock      {}; reference {whose} (within {error} us); error bound {eps} us; wall clock {} ms ahead; drift \
-         {} ppb; packet timestamps: {}",
+        "  clock      {}; time source: {whose} (max error {error} us)\n             \
+         max error between this server and a peer: {eps} us\n             \
+         this host's wall clock is {} ms ahead of cluster time\n             \
+         drift {} ppb; packet timestamps: {}",
         clock.distrust.map_or_else(|| "trusted".to_owned(), |why| format!("not trusted ({why})")),
         or_dash(clock.offset_ns.map(|ns| ns / 1_000_000)),
         or_dash(clock.drift_ppb),
@@ -138,7 +140,8 @@ fn engine_lines(report: &Report, page: &mut Page) {
         let [bypassed_in, received, bypassed_out, sent] =
             ["bypass_received", "received", "bypass_sent", "sent"].map(sum);
         page.line(format_args!(
-            "  bypassed   {bypassed_in} of {received} datagrams received, {bypassed_out} of {sent} sent"
+            "  bypassed   {bypassed_in} of {received} incoming and {bypassed_out} of {sent} outgoing datagrams \
+             bypassed the kernel"
         ));
     }
 }
@@ -148,8 +151,8 @@ fn settings(report: &Report, page: &mut Page) {
     for (key, setting) in report.settings.iter().filter(|(_, setting)| setting.in_force != setting.offered) {
         let [in_force, offered] = [setting.in_force, setting.offered].map(|value| as_written(key, value));
         page.line(format_args!(
-            "  setting    {key} = {in_force} in effect; changes to {offered} once every server is configured with that \
-             value"
+            "  setting    {key} is still {in_force}; it will change to {offered} once every server is configured with \
+             the new value"
         ));
     }
 }
@@ -163,7 +166,8 @@ fn rates(report: &Report, page: &mut Page) {
     ));
     let [received, sent, calls, busy] = ["received_per_s", "sent_per_s", "enters_per_s", "busy_ms_per_s"].map(rate);
     page.line(format_args!(
-        "             {received} datagrams/s in, {sent} out, {calls} system calls/s, busy {busy} ms/s"
+        "             {received} datagrams/s in, {sent}/s out, {calls} system calls/s\n             \
+         busy for {busy} ms per second"
     ));
 }
 
@@ -178,11 +182,13 @@ fn stages(report: &Report, page: &mut Page) {
         row(stage_name(stage), report.stages_us.get(stage).and_then(Option::as_ref));
     }
     for worker in &report.cores {
-        row(&format!("turn {}", worker.core), worker.turn_us.as_ref());
+        row(&format!("worker {} loop", worker.core), worker.turn_us.as_ref());
     }
     for worker in &report.cores {
         page.line(format_args!(
-            "  loop       worker {}: {} turns, {} idle, {} busy ({}), {} overloaded; {} sleeps",
+            "  loop       worker {}: {} event-loop iterations, of which {} were idle\n             \
+             {} iterations did work ({} in total)\n             \
+             {} iterations were overloaded; the thread slept {} times",
             worker.core,
             grouped(worker.turns),
             grouped(worker.idle),
@@ -198,12 +204,12 @@ fn peers(report: &Report, page: &mut Page) {
     if report.peers.is_empty() {
         return;
     }
-    page.line("  peer         last heard      delay us p50     p99.99   clock us     loss      frames held");
+    page.line("  peer         last heard  p50 delay us  p99.99 us  clock error us     loss  messages held");
     for peer in &report.peers {
         let delay = peer.delay_us.as_ref();
         let frames = report.streams.iter().find(|stream| stream.server == peer.id).map(|stream| stream.frames);
         page.line(format_args!(
-            "    {:<9} {:>11} {:>17} {:>10} {:>10} {:>8} {:>16}{}{}",
+            "    {:<9} {:>11} {:>13} {:>10} {:>15} {:>8} {:>14}{}{}",
             peer.id,
             peer.heard.map_or_else(|| "never".to_owned(), long),
             or_dash(delay.map(|delay| format!("{:.1}", delay.p50))),
@@ -211,7 +217,7 @@ fn peers(report: &Report, page: &mut Page) {
             or_dash(peer.eps_ns.map(micros)),
             or_dash(peer.loss.map(|share| format!("{:.1} %", 100.0 * share))),
             count_or_dash(frames),
-            if peer.one_way_fault == Some(true) { "  one-way link: the peer does not hear this server" } else { "" },
+            if peer.one_way_fault == Some(true) { "  one-way link: nothing sent to this peer arrives" } else { "" },
             match peer.path_bytes.filter(|_| peer.path_narrow == Some(true)) {
                 Some(bytes) => format!("  datagrams of more than {bytes} bytes do not arrive"),
                 None => String::new(),
@@ -240,8 +246,8 @@ fn counts(report: &Report, page: &mut Page) {
     if let Some(flow) = &report.flow {
         let [target, lag, governing] = [flow.target_ns, flow.lag_ns, flow.governing_ns].map(readable);
         page.line(format_args!(
-            "  flow       window {} requests; delivery lag {lag} here, {governing} at server {} (the slowest), target \
-             {target}",
+            "  flow       up to {} requests may be in flight; the target lag is {target}\n             \
+             delivery lag: {lag} here, {governing} on the slowest server (server {})",
             grouped(flow.window),
             or_dash(flow.slowest)
         ));
@@ -266,7 +272,7 @@ fn counts(report: &Report, page: &mut Page) {
         page.line(format_args!("  deadlines  {} of {} missed{detail}", grouped(case2.found), grouped(case2.judged)));
     }
     page.line(format_args!(
-        "  dropped    datagrams: {} by the kernel; by the server: {}",
+        "  dropped    {} datagrams by the kernel\n             by the server, per reason: {}",
         count_or_dash(report.kernel_drops),
         list(&report.dropped)
     ));
@@ -278,14 +284,17 @@ fn bound(report: &Report, page: &mut Page) {
         let [eta, omega, relay] = [parts.eta_ns, parts.omega_ns, parts.relay_ns].map(readable);
         let [hops, own] = [parts.hops_ns, parts.own_d_ns].map(|ns| or_dash(ns.map(readable)));
         format!(
-            " (two hops {hops}, retransmission 2 x {eta}, reordering {omega}, relay {relay}); worst incoming delay \
-             {own}"
+            ", which allows for:\n               \
+             two network hops ({hops}), two retransmissions ({eta} each),\n               \
+             reordering ({omega}) and a relay delay ({relay})\n             \
+             the worst delay of incoming messages is {own}"
         )
     });
     let [over, all] = [report.over_d, report.completions].map(count_or_dash);
-    page.line(format_args!("  timeout    D = {}{parts}", or_dash(report.d_ns.map(readable))));
+    page.line(format_args!("  timeout    the failure timeout is {}{parts}", or_dash(report.d_ns.map(readable))));
     page.line(format_args!(
-        "             {over} of {all} entries took longer than D plus the clock error (including disk time)"
+        "             {over} of {all} messages exceeded the timeout plus the clock error\n             \
+         (their times include disk writes)"
     ));
 }
 

@@ -87,7 +87,7 @@ impl Absence {
             Self::Starting => "is starting (still reading or allocating its journal)",
             Self::Older => "runs an older version, which does not report its status",
             Self::NotAsked => "was not queried (this host has no usable cluster key)",
-            Self::Foreign => "answers for another instance",
+            Self::Foreign => "reports a different cluster instance",
             Self::Silent => "does not answer",
         }
     }
@@ -132,15 +132,15 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
-            "server {id} has instance {named}, which the other servers do not have. That instance was restored from \
-             instance {parent:016x}, up to order number {cut}. Servers from different restores cannot work together. \
-             Choose one restore, and install it on the remaining servers with `ordain install-successor`. If the \
-             address of server {id} points to another cluster, correct the address instead"
+            "server {id} cannot work with the other servers, because it runs a restored state that they do not have \
+             (instance {named}, restored from instance {parent:016x} up to order number {cut}). If its address points \
+             to another cluster, correct the address. Otherwise, use `ordain install-successor` to give all servers \
+             the same state, because different restores cannot be mixed"
         ));
     }
     let words = instance::foreign(id, named);
-    let or = ". If the server belongs to this cluster, you may have skipped it when you ran `ordain new-instance` for \
-        the other servers. In that case, its log says what to do";
+    let or = ". If you ran `ordain new-instance` for the other servers but skipped this server, \
+        its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 

@@ -36,7 +36,7 @@ fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
                  reload the servers after each step",
             )
         };
-        return Err(format!("the {what} of {name} and of {other_name} have diverged: {fix}"));
+        return Err(format!("{name} and {other_name} have conflicting {what}: {fix}"));
     }
     Ok(())
 }
@@ -79,7 +79,7 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     if behind.is_empty() {
         return Ok(None);
     }
-    Ok(Some(format!("a key rollout is in progress, and has yet to reach {}", behind.join(", "))))
+    Ok(Some(format!("a key rollout is in progress, and has not yet reached {}", behind.join(", "))))
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
         let with = |age_ms| compare(&[(1, &keys(&["a"], Some(age_ms))), (2, &behind)]);
         assert_eq!(
             with(ROLLOUT_MAX_MS - 1).unwrap().unwrap(),
-            "a key rollout is in progress, and has yet to reach server 2"
+            "a key rollout is in progress, and has not yet reached server 2"
         );
         assert!(with(ROLLOUT_MAX_MS).unwrap_err().starts_with("server 2 is missing keys or revocations that server 1"));
     }

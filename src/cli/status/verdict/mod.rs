@@ -142,7 +142,7 @@ impl ClusterHealth {
         let unprotected: Vec<u64> = unprotected.filter_map(|server| server.id).collect();
         if !unprotected.is_empty() {
             let line = format!(
-                "orders transactions, but no server may be stopped: insurance.mode is off at {}, so ordering would \
+                "orders transactions, but no server may be stopped: insurance.mode is off on {}, so ordering would \
                  wait forever for a server that stops responding",
                 journal::named(unprotected)
             );
@@ -151,9 +151,9 @@ impl ClusterHealth {
         let slow = |server: &Report| slowness(server.id?, servers);
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(
-                "orders transactions, but no server may be stopped now: server {careful} reports that another server \
-                 is behind or was recently silent. Wait a moment. If this persists or recurs, check the log of server \
-                 {careful} for a silent server, and `ordain top` for a lagging server"
+                "orders transactions, but no server may be stopped now: server {careful} reports that a peer is \
+                 lagging or was recently unresponsive. Try again in a moment. If this keeps happening, use `ordain \
+                 top` and the log of server {careful} to find that peer"
             );
             return Self { status: Status::No, line };
         }
@@ -176,8 +176,8 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     let id = to.id;
     let bytes = to.path_bytes?;
     Some(format!(
-        "; the path from server {from} to server {id} carries only {bytes} bytes per datagram, which is less than \
-         wire.payload: see the log of server {from}"
+        "; the network from server {from} to server {id} drops datagrams larger than {bytes} bytes, although \
+         wire.payload allows them. This costs CPU time: see the log of server {from}"
     ))
 }
 

@@ -14,8 +14,8 @@ use crate::status::report::Report;
 /// It mentions the key because servers ignore a client with the wrong one.
 const CHECK_REACHABILITY: &str = "check that this host can reach their client ports (UDP) and has the same cluster key";
 
-const GONE_FOR_GOOD: &str = "if the servers' disks are permanently lost, see `ordain restore --help` to recover, or `ordain \
-                             new-instance --help` to start over at order number 1";
+const GONE_FOR_GOOD: &str = "if the servers' disks are permanently lost, see `ordain restore --help` to recover, or \
+     `ordain new-instance --help` to start over at order number 1";
 
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
@@ -34,7 +34,8 @@ pub(super) fn why_unknown(servers: &[Report]) -> String {
     let fix = if has_no_key { "copy the cluster key to this host" } else { CHECK_REACHABILITY };
     let heirs = heirs(servers).map_or_else(String::new, |heirs| format!("{heirs}; "));
     format!(
-        "{heirs}{}. Do not stop any server. Run `ordain status` on the hosts of those servers, or {fix}",
+        "{heirs}{}. Do not stop any server. Run `ordain status` on the host of each server whose state is unknown, or \
+         {fix}",
         absent(servers)
     )
 }
@@ -65,15 +66,15 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     };
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct and \
-             that its disk is mounted (the logs show the path). If both are fine, you need to recover or start over. \
-             Do not stop a server until you have saved its data. See `ordain restore --help` to recover, or `ordain \
-             new-instance --help` to start over at order number 1"
+            "the state of instance {instance} is lost. {install}Do not stop a server until you have saved its data. On \
+             every server, check that journal.dir is correct and that its disk is mounted. If the journals are really \
+             gone, see `ordain restore --help` to recover, or `ordain new-instance --help` to start over at order \
+             number 1"
         )
     } else {
         format!(
-            "server {id} has lost its instance, but a majority of the servers may still have that instance's state. \
-             Do not stop any server. Read the servers' logs to find the cause"
+            "server {id} reports that the cluster has lost its state, but a majority of the servers may still have \
+             that state. Do not stop any server. Read the servers' logs to find the cause"
         )
     })
 }
@@ -95,7 +96,7 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     // A stats file may be older than the journal beside it, so only a start shows what the disks hold.
     if are_gone && servers.iter().filter(|server| server.journal.is_some()).count() >= majority_of(servers.len()) {
         "To resume, start the servers. After a clean stop, or if the journal is on, they will continue where they \
-         left off. If too few servers still have their state, the logs will explain how to start a new order"
+         left off. If too few servers still have their state, the logs will explain how to start over"
     } else if are_gone {
         "If this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run \
          `ordain new-instance` for each server to start over at order number 1. Then start the servers"
@@ -103,7 +104,7 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
         "Wait for the servers that are starting, and start any that are down"
     } else if ended >= majority_of(servers.len()) {
         "Do not stop any running server, and start the servers that are down. If too few servers still have their \
-         state, the logs will explain how to start a new order"
+         state, the logs will explain how to start over"
     } else {
         "Check the hosts of the missing servers, and the network. Resume any paused server, and start any server that \
          is down. Also check the logs of the running servers for datagrams that failed authentication"
@@ -177,9 +178,13 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     let live = servers.iter().filter(|server| is_live(server)).count();
     let needed = majority_of(servers.len());
     if live < needed {
-        let run = if live == 1 { "is" } else { "are" };
+        let run = match live {
+            0 => "none is".to_owned(),
+            1 => "only 1 is".to_owned(),
+            _ => format!("only {live} are"),
+        };
         return format!(
-            "{absent}. At least {needed} of {} servers are needed, but {live} {run} running. {}",
+            "{absent}. At least {needed} of {} servers are needed, but {run} running. {}",
             servers.len(),
             too_few_fix(servers)
         );
@@ -195,8 +200,8 @@ pub(super) fn why_not(servers: &[Report]) -> String {
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
-        let unready = "no server is ready yet. To become ready, a server must save its instance id and obtain the \
-             cluster time. Read the servers' logs if this persists";
+        let unready = "no server is ready yet. The servers are still synchronizing their clocks or saving the \
+             cluster's id to disk. If this persists, read their logs";
         return super::clocks::awaited(servers).unwrap_or_else(|| unready.to_owned());
     }
     if absent.is_empty() {

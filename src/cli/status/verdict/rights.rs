@@ -29,8 +29,8 @@ fn compare(all: &[(u64, &Rights)]) -> Result<Option<String>, String> {
         return Ok(None);
     }
     let text = format!(
-        "the rights of {} differ from those of server {id}, in {}: copy the newest configuration to every host, and \
-         reload the servers",
+        "the access rights on {} differ from those on server {id} (see {}): copy the newest configuration to every \
+         host, and reload the servers",
         odd().map(|(id, _)| format!("server {id}")).collect::<Vec<_>>().join(", "),
         lists.join(", ")
     );
@@ -48,7 +48,8 @@ mod tests {
         let with = |first| compare(&[(1, &first), (2, &usual), (3, &usual)]);
         assert_eq!(with(rights(1, ROLLOUT_MAX_MS)), Ok(None));
         let text = with(rights(2, ROLLOUT_MAX_MS - 1)).unwrap().unwrap();
-        assert!(text.starts_with("the rights of server 1 differ from those of server 2, in act.allowed:"), "{text}");
+        let start = "the access rights on server 1 differ from those on server 2 (see act.allowed):";
+        assert!(text.starts_with(start), "{text}");
         assert_eq!(with(rights(2, ROLLOUT_MAX_MS)), Err(text));
     }
 }

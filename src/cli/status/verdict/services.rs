@@ -36,7 +36,7 @@ pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Optio
 fn full_votes(servers: &[Report]) -> Option<String> {
     let lag = fullest(servers).find(stops_service)?;
     let service = votes::service_of_companion(lag.cursor)?;
-    Some(format!("service {service} may stall, because there is no space for its votes: {}", Lag::warning(&[lag])?))
+    Some(format!("service {service} may stall, because its backlog of commit votes is full: {}", Lag::warning(&[lag])?))
 }
 
 /// The trouble, if replicas of services have stopped.
@@ -44,17 +44,17 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
     let mut stopped = Vec::new();
     for lag in fullest(servers) {
         if let Some(name) = votes::stopped_replica(&lag.cursor) {
-            stopped.push(format!("replica {name} of participant {} has stopped or was overruled", lag.sequence()));
+            let id = lag.sequence();
+            stopped.push(format!("replica {name} of participant {id} has stopped or disagrees with another replica"));
         }
     }
     if stopped.is_empty() {
         return None;
     }
     Some(format!(
-        "{}. The replica's log says what happened. If the replica has stopped, fix the cause and restart it. If its \
-         data is wrong, first replace its database with a copy from a healthy replica. An overruled replica accepted \
-         a call that another replica declined, so check that both run the same code. To retire the replica instead, \
-         run `ordain participant remove ID --cursor NAME`",
+        "{}. The replica's log says what happened. If the replica is still running, check that all replicas run the \
+         same code. If it has stopped, repair it as the log advises, and restart it. If you no longer need the \
+         replica, run `ordain participant remove ID --cursor NAME`",
         stopped.join(", and ")
     ))
 }

@@ -43,9 +43,9 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
     second_processes
         .map(|second| {
             format!(
-                "two processes claim to be server {}: the one at {} is not allowed to join. Leave the other process \
-                 running, and give the rejected process its own server id. If the rejected process belongs to another \
-                 cluster, give that cluster its own key instead",
+                "two processes claim to be server {}: the process at {} is not allowed to join. Leave the other \
+                 process running. If the rejected process belongs to this cluster, give it its own server id. If it \
+                 belongs to another cluster, give that cluster its own key",
                 second.id, second.address
             )
         })
@@ -60,13 +60,13 @@ fn disks(servers: &[Report]) -> Option<String> {
     let stalled: Vec<&Report> = stalled.filter(|server| lost_vote(server).is_none()).collect();
     let has_journal = stalled.iter().any(|server| is_on(server));
     let need = if has_journal {
-        "A server cannot vote while its journal's disk is stalled"
+        "A server cannot help to order transactions while its journal's disk is stalled"
     } else {
-        "Ordering does not need this disk"
+        "Ordering is not affected, because that disk holds no active journal"
     };
     let ids = named(stalled.iter().filter_map(|server| server.id));
     (!stalled.is_empty()).then(|| {
-        format!("the disk is not accepting writes at {ids}. {need}. Do not restart any server, and check the disk")
+        format!("the disk is not accepting writes on {ids}. {need}. Check the disk, but do not restart any server")
     })
 }
 
@@ -85,8 +85,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     }
     if is_heir(server) {
         return Some(format!(
-            "server {id} has restarted from its journal and is catching up: it should rejoin shortly; if not, read its \
-             log"
+            "server {id} has restarted from its journal and is catching up. If it does not rejoin soon, read its log"
         ));
     }
     let weakness = of_weak(id, server, all);
@@ -100,7 +99,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         }
     }
     match server.state {
-        Some("learner") => Some(format!("server {id} is catching up: it should rejoin shortly; if not, read its log")),
+        Some("learner") => Some(format!("server {id} is catching up. If it does not rejoin soon, read its log")),
         Some("draining") => Some(format!("server {id} is being stopped")),
         Some("lost") => Some(format!(
             "server {id} has stopped ordering, because it believes that most servers have lost their state. \
@@ -135,8 +134,8 @@ fn of_no_quorum(id: u64, server: &Report, all: &[Report]) -> String {
     let advice = network_or_host(id);
     if has_other_build {
         return format!(
-            "server {id} runs a different build and cannot reach a majority. If the other servers' logs say that it is \
-             not allowed to join, upgrade it. Otherwise, {advice}"
+            "server {id} runs a different build and cannot reach a majority. If the other servers' logs say that this \
+             server is not allowed to join, upgrade it. Otherwise, {advice}"
         );
     }
     format!("server {id} cannot reach a majority: {advice}")
@@ -148,25 +147,26 @@ fn of_unheard(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     let is_weak = |id| all.iter().any(|other| other.id == Some(id) && of_weak(id, other, all).is_some());
     let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true) && !is_weak(peer.id))?.id;
     Some(format!(
-        "server {id} hears server {deaf}, but server {deaf} does not hear server {id}: {}",
+        "server {deaf} receives nothing from server {id}, although traffic arrives in the other direction: {}",
         network_or_host(deaf)
     ))
 }
 
 fn network_or_host(id: u64) -> String {
-    format!("check the network between the servers, and whether server {id} gets enough CPU time")
+    format!("check the network between the servers, and make sure that server {id} gets enough CPU time")
 }
 
 fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     let absence = Absence::of(server);
     let heard_by = heard_by(server, all);
     if server.not_told == Some("no_key") && !absence.is_certain() {
-        let heard = heard_by.map_or_else(String::new, |by| format!(", though server {by} hears it"));
-        let fix = if server.denied.is_some() { "" } else { ": check it on its own host, or copy the key to this host" };
+        let heard = heard_by.map_or_else(String::new, |by| format!(", but server {by} can reach it"));
+        let advice = ": run `ordain status` on that server's host, or copy the key to this host";
+        let fix = if server.denied.is_some() { "" } else { advice };
         return format!("server {id} {}{heard}{fix}", Absence::NotAsked.words());
     }
     if let Some(by) = heard_by {
-        return format!("server {id} does not answer this host, though server {by} hears it: {CHECK_THIS_HOST}");
+        return format!("server {id} does not answer this host, but server {by} can reach it: {CHECK_THIS_HOST}");
     }
     if matches!(absence, Absence::Silent | Absence::Left) {
         return of_silent(id, absence, all);
@@ -185,17 +185,17 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
 /// Describes a server from which nothing has come. Silence has many causes, so only those with evidence are named.
 fn of_silent(id: u64, absence: Absence, all: &[Report]) -> String {
     let advice = if is_heard(id, all) {
-        "another server hears it, so it is running. Check the network path to it".to_owned()
+        "it is running, because a peer still receives its traffic. Check the network path to the server".to_owned()
     } else if absence == Absence::Left {
-        "start it again; if it is already running, read its log".to_owned()
+        "start it again. If it is already running, read its log".to_owned()
     } else if let Some(doubter) = doubter(id, all) {
         format!(
-            "check whether it is running, and whether it has another cluster key. Server {doubter} could not verify \
-             some of its datagrams, which suggests a key mismatch"
+            "it may have the wrong cluster key, because server {doubter} could not authenticate some datagrams from \
+             its address. Check that server {id} is running and has the same key as the other servers"
         )
     } else {
-        "no other server hears it either. Check whether the server is running, and start it again if it has died. If \
-         it is running, check its host and its network"
+        "its peers receive nothing from it either. If the server has died, start it again. If it is still running, \
+         check its host and its network"
             .to_owned()
     };
     format!("server {id} {}: {advice}", absence.words())
