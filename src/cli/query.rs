@@ -33,8 +33,8 @@ const EXAMPLES: &str = "Examples:
   ordain query stream --follow --config d/ordain.toml --server 2 --json
 
 A transaction's payload is printed last, quoted and escaped. With --json, `data` is the payload in base64, and \
-`sender` is the id of the principal (the client identity) that sent the transaction. Both fields are omitted if there \
-is no payload. `ts` is larger than 2^53, so parse it as a 64-bit integer; JavaScript and jq before 1.7 round it.
+`sender` identifies the client that sent the transaction. Both fields are omitted if there is no payload. Parse the \
+timestamp `ts` as a 64-bit integer. It is larger than 2^53, so JavaScript rounds it, and so does jq before version 1.7.
 
 One server may be slightly ahead of another, but their answers never contradict each other.
 
@@ -98,8 +98,8 @@ struct Limit {
     /// The maximum number of records to print [default: all]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     limit: Option<u64>,
-    /// Keep printing new records as they arrive. The command stops when it reaches --limit, or if no server answers
-    /// within --timeout
+    /// Keep printing new records as they arrive, up to --limit. The command fails if no server answers within
+    /// --timeout
     #[arg(long)]
     follow: bool,
     /// With --follow, print a transaction only after the named standby site has stored it
@@ -284,7 +284,7 @@ impl<'a> Listing<'a> {
             }
             if feed.silence() >= self.at.timeout {
                 let from = self.next.map(|next| format!(" --from {next} and")).unwrap_or_default();
-                let why = format!("{}. Another possible cause is too many subscribers", QueryError::Unreachable);
+                let why = format!("{}. The servers may also have too many subscribers", QueryError::Unreachable);
                 let text = format!("{why}. Continue with{from} a longer --timeout");
 
                 return Err(Error::unreachable(text));
@@ -334,23 +334,22 @@ impl<'a> Listing<'a> {
 fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usize) -> Result<(), Error> {
     let (what, subject) = match lookup {
         Lookup::Participant(id, _) => ("sequence number", format!("participant {id}")),
-        _ => ("order number", "the order".to_owned()),
+        _ => ("order number", "the cluster".to_owned()),
     };
     if page.gone_below
         && let Some(asked) = from
     {
         let from = page.from;
         return Err(Error::no(format!(
-            "--from {asked} is past retention. The oldest retained record of {subject} has {what} {from}; use --from \
-             {from}"
+            "--from {asked} is past retention. To start at the oldest retained {what} of {subject}, use --from {from}"
         )));
     }
     if page.gone_below {
         note_begin(page.from, what);
         if matches!(lookup, Lookup::Order(_)) {
             out::note(
-                "ordain: some of those older transactions may still be in participants' backlogs, but this command \
-                 does not show them. To get them, use `ordain backup` or `ordain journal export`",
+                "ordain: the servers may still hold older transactions that a participant has not acknowledged. This \
+                 command does not show those transactions. To get them, use `ordain backup` or `ordain journal export`",
             );
         }
     }
@@ -364,7 +363,7 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
         (_, Some(asked)) if asked > page.next => {
             let last = page.next - 1;
             Err(Error::no(format!(
-                "--from {asked}: {subject} has only reached {what} {last}, so the next is {}",
+                "--from {asked}: {subject} has only reached {what} {last}. Use --from {} or lower",
                 page.next
             )))
         }

@@ -23,20 +23,21 @@ const HELP: &str = "Examples:
   ordain install-successor successor --retire
   ssh new-host ordain backup - | ordain install-successor - --retire
 
-This command installs a successor: the new instance that `ordain restore` creates to continue the old order. Copy the \
-file that `ordain restore --out` wrote to each host, run this command there, and then start the server. If the restore \
-also wrote a directory FILE.needed, copy it along with the file. That directory holds the archived transactions that \
-subscribers have not acknowledged yet. Old journals are moved to aside-TIME in journal.dir; nothing is deleted.
+This command installs the restored state (the \"successor\") on one host. First write that state to a file with \
+`ordain restore --out FILE`. Then copy the file to each host, run this command there, and start the server. If the \
+restore also wrote a directory FILE.needed, copy it along with the file. That directory holds the archived \
+transactions that subscribers have not acknowledged yet. Old journals are moved to aside-TIME in journal.dir; nothing \
+is deleted.
 
-On a host that you are decommissioning, add --retire, so that its server can never continue the old order. This works \
-with the old configuration, at any time, and without a network. If you no longer have the successor's file, any backup \
-of the successor will do. A server is also retired if the new configuration no longer lists it, or has given its id to \
-another host.
+On a host that you are decommissioning, add --retire, so that its server can never rejoin the original cluster. You \
+can retire a host at any time, even with the old configuration and without a network. If you no longer have the file, \
+use any backup of the restored cluster. A server is also retired if the new configuration no longer lists it, or has \
+given its id to another host.
 
-You can safely interrupt and repeat the command. Until the successor starts, the file is valid for an hour, and can be \
-installed once for each server. The command records each installation in three places: in the state directory, beside \
-the configuration, and in FILE.installed. After the successor has started, a server that is missing the successor's \
-state fetches it from the other servers, so those servers must be running.
+You can safely interrupt and repeat the command. Before the restored cluster first starts, you must install the file \
+within an hour of the restore, and only once for each server. The command records each installation in three places: \
+in the state directory, beside the configuration, and in FILE.installed. If you run the command after the restored \
+cluster has started, the other servers must be running, because this server will fetch its state from them.
 
 Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an \
 order number twice; 2 usage error, or not confirmed; 77 permission denied.";
@@ -50,7 +51,7 @@ pub(crate) struct Args {
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
-    /// Decommission this host. Its server will not join the successor, and can never rejoin the old instance
+    /// Decommission this host. Its server will not join the restored cluster, and can never rejoin the original cluster
     #[arg(long)]
     retire: bool,
 }
@@ -68,7 +69,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     if header.parent == Instance::NONE {
         return Err(Error::usage(format!(
-            "{0}: this is a backup, not a successor's file; write one with `ordain restore {0} --out FILE`",
+            "{0}: this is a backup, which must be restored before it can be installed. Run `ordain restore {0} --out \
+             FILE`, and then install FILE",
             out::quoted(&args.file)
         )));
     }
@@ -95,7 +97,7 @@ pub(super) fn lines(installed: &[Installed], instance: Instance) -> String {
     for Installed { id, step, was_there, moved } in installed {
         text += &match step {
             Step::Keep if *was_there => {
-                format!("server {id} already belongs to instance {instance}, so it was left as it is")
+                format!("server {id} already belongs to instance {instance}, so its state was left as it is")
             }
             Step::Keep | Step::First => format!("server {id} is ready to start in instance {instance}"),
             Step::Fetch => {

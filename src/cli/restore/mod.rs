@@ -33,38 +33,39 @@ With servers on several hosts, restore once, copy the file, and install it on ea
   ordain restore monday.backup --yes 00c0ffee00c0ffee --out successor
   ordain install-successor successor --id 2
 
-A restore creates a new instance, called the successor, that continues the order of the old instance, called the \
-parent. The last order number that the restore keeps is called the cut. By default, the cut is the last number in the \
-newest source. If you also give a copy of an archive, the cut moves to the end of that archive, or to the point that \
-you choose with --to.
+A restore starts a new cluster state, with a new instance id, that continues the order of the original cluster. The \
+restore point (`cut` in the output) is the last order number that is kept. By default, it is the last number in the \
+newest source. If you also give a copy of an archive, the restore continues to the end of that archive, or to the \
+point that you choose with --to.
 
 If a source is a directory of backups, the command also reads the archive copies in that directory and in its \
-immediate subdirectories. The command then follows the history of this cluster's newest backup, and --to selects a \
-point in that history. (`ordain backup --help` says which backups count as this cluster's.) A second restore therefore \
-does not bring back the transactions that the first restore discarded. To recover them, give the parent's backup and \
-the archive instead of the directory. If the servers have started over with a new order, you can still restore the \
-last backup of the previous order: put that backup's instance id first in --yes.
+immediate subdirectories. It uses only the history that leads to this cluster's newest backup, even with --to. \
+(`ordain backup --help` says which backups belong to this cluster.) So a second restore does not bring back the \
+transactions that the first restore discarded. To recover those transactions, name the original cluster's backup and \
+archive instead of the directory. If the cluster has started over with a new order, you can still restore its last \
+backup from before then: put that backup's instance id first in --yes.
 
-Journals in a source's aside-TIME directories are read too. If a journal or an archive on this host goes beyond the \
-cut, the command reports it. Without --out, the command also copies the newest archive files from the sources to the \
-successor, as many as fit into archive.size and on the disk.
+The command also reads the journals in a source's aside-TIME directories. It tells you if a journal or an archive on \
+this host goes beyond the restore point. Without --out, it also copies the newest archive files from the sources to \
+the restored cluster, as many as fit into archive.size and on the disk.
 
-The successor consists of the servers in the configuration, so it can have more or fewer servers than the parent. It \
-keeps the parent's order numbers, shard sequence numbers, recent transaction ids, participant registrations, backlogs \
-and revocations. It also gets the archive files that subscribers have yet to acknowledge. A client that has seen a \
-number beyond the cut gets an error that names the cut.
+The restored cluster consists of the servers in the configuration, so you can use a restore to add or remove servers. \
+A restore keeps the order numbers, shard sequence numbers, recent transaction ids, participant registrations and key \
+revocations. It also keeps the backlogs and archive files that subscribers have not acknowledged yet. If a client has \
+seen an order number beyond the restore point, that client gets an error.
 
-All servers of the parent must be stopped, and must stay stopped. If one of those servers is still running, first save \
-its state: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; nothing is deleted. \
-If the command is interrupted, run it again. If the restore had already finished, the second run changes nothing, says \
-why, and exits with 2. The runbook is docs/operate/recovery.md.
+All servers of the original cluster must be stopped, and must stay stopped. If a server is still running, save its \
+state before you stop it: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; \
+nothing is deleted. If the command is interrupted, run it again. If the restore had already finished, the second run \
+changes nothing, says why, and exits with 2. The runbook is docs/operate/recovery.md.
 
-To fail over to a standby, stop its follower (`ordain backup --follow`), and give the standby's directory as the \
+To fail over to a standby site, stop its follower (`ordain backup --follow`), and give the standby's directory as the \
 source. The restore marks that directory as ended, so that the follower can never acknowledge another transaction. The \
-successor does not inherit the follower's cursor. To rehearse a failover without changing the directory, add --drill.
+follower is not registered with the restored cluster. To rehearse a failover without changing the directory, add \
+--drill.
 
-If the only source is a successor's file, the command acts like `ordain install-successor`, unless --yes names that \
-successor.
+If the only source is a file from `ordain restore --out`, the command installs that file, as `ordain \
+install-successor` does. To restore from the file instead, pass the file's own instance id to --yes.
 
 Exit status: 0 success; 1 a server is still running, or the sources are not enough for this restore; 2 usage error, or \
 not confirmed; 77 permission denied.";
@@ -72,8 +73,8 @@ not confirmed; 77 permission denied.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// Backups, directories of backups, state directories or journals; the newest one is restored. You can also add
-    /// copies of archives. Use - for standard input
+    /// A backup, a directory of backups, a state directory or a journal. If you give several sources, the newest is
+    /// restored. You can also add copies of archives. Use - for standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
@@ -84,15 +85,16 @@ pub(super) struct Args {
     /// majority of the servers, and that none of those journals is an old copy
     #[arg(long)]
     lossless: bool,
-    /// Restore up to this order number, or up to the last transaction at or before this time (UTC unless it has an
-    /// offset) [default: the end]
+    /// Restore up to and including this order number or time. A time without an offset is in UTC [default: the last
+    /// transaction in the sources]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = point, conflicts_with = "lossless")]
     to: Option<Point>,
-    /// Rehearse the restore of a standby's directory without changing it, so that its follower can keep running. The
-    /// configuration must have a different cluster key
+    /// Rehearse a failover to a standby. The standby's directory is not changed, so `ordain backup --follow` can keep
+    /// running. The configuration must have a different cluster key than the live cluster
     #[arg(long)]
     drill: bool,
-    /// Only write the restored state to this file, for `ordain install-successor` on each host; - is standard output
+    /// Write the restored state to this file instead of installing it. Then run `ordain install-successor` on each
+    /// host. Use - for standard output
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
     out: Option<PathBuf>,
 }
@@ -155,13 +157,13 @@ fn begin(restore: &Restore<'_>, plan: Plan) -> Result<(), Error> {
         return Ok(out::text(format_args!("{begun}\n{}", install::lines(&installed, instance)))?);
     };
     let what = match restore.write_out(&approved, out)? {
-        Some(dir) => format!("the successor's file and the archive files in {}", dir.display()),
-        None => "the successor's file".to_owned(),
+        Some(dir) => format!("the output file and the directory {}", dir.display()),
+        None => "the output file".to_owned(),
     };
     let command = restore.install_command(out);
     let next = format!(
-        "next, within an hour, copy {what} to each server's host, and run this command there with the server's id as \
-         N: {command} --id N"
+        "next, copy {what} to each server's host. Within an hour, run this command on each host, replacing N with the \
+         server's id: {command} --id N"
     );
     Ok(out::result_beside(out, format_args!("{begun}\n{next}"))?)
 }

@@ -14,12 +14,13 @@ pub(super) struct Summary<'a> {
 impl Summary<'_> {
     pub(super) fn table(&self) -> String {
         let ledger = self.plan.recovered.ledger();
+        let newest = self.plan.newest.display();
         let rows = [
-            ("parent", Some(self.plan.recovered.instance().to_string())),
-            ("cut", Some(format!("number {}, from {}", ledger.last_order(), self.plan.newest.display()))),
+            ("original", Some(format!("instance {}", self.plan.recovered.instance()))),
+            ("cut", Some(format!("number {}, the restore point, from {newest}", ledger.last_order()))),
             ("time", self.times()),
             ("kept", Some(self.kept())),
-            ("cursors", self.cursors()),
+            ("readers", self.cursors()),
             ("archive", self.archive()),
             ("dropped", dropped(ledger, self.config)),
             ("lost", Some(self.lost())),
@@ -39,7 +40,8 @@ impl Summary<'_> {
             sides.push(format!("the last transaction kept is {last}"));
         }
         if let Some(time) = self.plan.first_lost_at {
-            sides.push(format!("the first one lost is number {} at {}", ledger.last_order().next(), rfc3339(time)));
+            let number = ledger.last_order().next();
+            sides.push(format!("the first transaction lost is number {number} at {}", rfc3339(time)));
         }
         (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(" and ")))
     }
@@ -49,7 +51,7 @@ impl Summary<'_> {
         let first = ledger.retained_under(&self.config.ledger_limits(), self.config.data_limits());
         let records = ledger.last_order().next().get() - first.get();
         format!(
-            "all sequences and revocations; transaction records: {records}; registered participants: {}",
+            "all sequence numbers and key revocations; transaction records: {records}; registered participants: {}",
             ledger.registered()
         )
     }
@@ -57,8 +59,8 @@ impl Summary<'_> {
     fn cursors(&self) -> Option<String> {
         let known = self.plan.recovered.registrations_as_of()?;
         Some(format!(
-            "participant registrations are restored as of number {known}; if you ran `ordain participant add` or \
-             `remove` since then, repeat those commands after the restore"
+            "participant registrations are restored as of order number {known}. If you have run `ordain participant \
+             add` or `remove` since then, repeat those commands after the restore"
         ))
     }
 
@@ -69,27 +71,30 @@ impl Summary<'_> {
             let retained_from = self.plan.recovered.ledger().retained_from();
             let has_older = retained_from.get() > 1 && self.config.settings().archive.size > 0;
             return has_older.then(|| {
-                format!("none found; the history before number {retained_from} stays in the parent's archives")
+                format!(
+                    "none found; the history before order number {retained_from} stays in the original cluster's \
+                     archives"
+                )
             });
         }
         if needed.is_empty() {
-            return Some(format!("numbers {held}; no cursor needs them"));
+            return Some(format!("order numbers {held}; no registered reader needs them"));
         }
-        Some(format!("numbers {held}; the successor gets at least {needed}, which cursors still need"))
+        Some(format!("order numbers {held}; at least {needed} will be kept, because registered readers need them"))
     }
 
     fn lost(&self) -> String {
         if self.plan.is_lossless {
             return "nothing".to_owned();
         }
-        let mut loss =
-            format!("everything that the parent ordered after number {}", self.plan.recovered.ledger().last_order());
+        let last = self.plan.recovered.ledger().last_order();
+        let mut loss = format!("everything that the original cluster ordered after number {last}");
         let undecided = self.plan.recovered.undecided();
         if undecided > 0 {
             loss += &format!(". The sources also hold {undecided} transactions that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". If you are sure that no source journal is an old copy, add --lossless to lose nothing";
+            loss += ". If you are sure that none of the source journals is an old copy, add --lossless to lose nothing";
         }
         loss
     }

@@ -41,8 +41,8 @@ With ORDAIN_HOLD=true in the environment, the command does not start a server, a
 to keep a container alive while `ordain restore` works on its volume.
 
 Exit status: 0 stopped gracefully; 1 another process is using the state directory, or the server failed while running; \
-2 usage or configuration error; 77 permission denied; 69 a temporary failure, such as a busy port or too little free \
-memory. The status is also 69 if the server stopped without answering all requests or without saving its state. A \
+2 usage or configuration error; 69 a temporary failure, such as a busy port or too little free memory; 77 permission \
+denied. The status is also 69 if the server stopped without answering all requests or without saving its state. A \
 restart can help after status 1 or 69, but not after 2 or 77.";
 
 /// What `ordain serve` takes.

@@ -44,10 +44,10 @@ The values of --faults:
            are asked to stop at any moment. A minority may stay broken.
          - Clocks also step ahead.
          - The failure timeout is too short, so that live servers are suspected,
-           and several lead an epoch change at once.
+           and several servers start a membership change at once.
          - Clients overload the servers.
          - Servers fall too far behind to catch up by retransmission. The causes
-           are long pauses, flapping or lossy links, and many epoch changes.
+           are long pauses, flapping or lossy links, and membership changes.
          - Servers with journals lose power, singly or all at once. Their disks
            freeze, fail, or return to an earlier state.
          - Servers are far apart, or act as older releases.
@@ -55,7 +55,7 @@ The values of --faults:
          are killed at once.
   far    Like all, but always with round trips of 0.02 to 200 ms.
   production
-         Every schedule has encryption, journals, payloads, archives and cursors.
+         Every schedule has encryption, journals, payloads, archives and readers.
          Packets are lost, and servers crash or lose power. Archives are small,
          full, unreadable or damaged. Retries come late, and an operator replaces
          the hosts. Some schedules include restores or an older release, and in
@@ -67,10 +67,10 @@ The values of --faults:
          A run of 1,000 schedules or more also fails if any of these faults
          occurred too rarely.
   standby
-         A standby's follower crashes, loses power and is cut off, while servers
-         fail and cursors change. The standby's directory is restored repeatedly.
-         Some schedules end with a failover, after which the first site comes
-         back. Others end with a rollback or a restore at the first site.
+         A standby site crashes, loses power and is cut off, while servers fail
+         and readers come and go. The standby's directory is restored repeatedly.
+         Some schedules end with a failover, after which the primary site comes
+         back. Others end with a rollback or a restore at the primary site.
          As with services, a run also fails if any of these faults occurred too
          rarely.
 
@@ -96,14 +96,14 @@ pub struct Args {
     /// How many schedules (simulated runs) to run [default: 1000, or 20000 with --mode deadline]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
-    /// The seed that all schedules are derived from; the first uses it unchanged [default: $ORDAIN_SEED, or a new one]
+    /// The seed of the first schedule. The other seeds are derived from it [default: $ORDAIN_SEED, or a new seed]
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
     /// Which faults to inject; see the list below [default: loss, or all with --mode deadline]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
-    /// What the servers do when a peer stops responding: wait until they have excluded it (quorum), or give provisional
-    /// answers without waiting for the exclusion (deadline)
+    /// What the servers do when a peer stops responding. In quorum mode, they wait until they have excluded the peer.
+    /// In deadline mode, they give provisional answers in the meantime
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
     /// Continue after a violation. At the end, print the failure rate and the violations of each invariant
@@ -604,18 +604,20 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
     format!(
         "seed          {seed:>12}\n\
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
-         entries       {entries:>12}   ordered; {retries} retries\n\
+         transactions  {entries:>12}   ordered; {retries} retries\n\
          calls         {calls:>12}   by clients: {places} ordered, {without_place} not ordered, {undecided} undecided\n\
-         failovers     {failovers:>12}   by clients; {client_restarts} client restarts, {operator_calls} registry and \
-         reader calls\n\
+         failovers     {failovers:>12}   by clients; {client_restarts} client restarts, {operator_calls} registration \
+         and read requests\n\
          payloads      {entries_with_data:>12}   ordered; {registrations} participant changes, {acks} acks, \
-         {backlogged} entries refused by a full backlog\n\
-         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} interrupted, \
-         {snapshots_amid_pieces} snapshots loaded in the middle of a payload\n\
-         cursors       {cursors:>12}   added; {cursor_acks} acks, {cursors_dropped} dropped automatically\n\
-         archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
-         archive gaps  {archive_holes:>12}   archives with gaps; {archives_unreadable} unreadable, {archives_full} \
-         full, {archives_short} short, {hosts_replaced} on replaced hosts\n\
+         {backlogged} requests refused because a backlog was full\n\
+         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} payloads \
+         interrupted, {snapshots_amid_pieces} snapshots loaded in the middle of a payload\n\
+         readers       {cursors:>12}   registered; {cursor_acks} acks, {cursors_dropped} readers dropped \
+         automatically\n\
+         archives      {with_archives:>12}   schedules had archives; {archive_faults} archive faults, {late_retries} \
+         late retries answered\n\
+         archive gaps  {archive_holes:>12}   archives had gaps; {archives_unreadable} archives were unreadable, \
+         {archives_full} full, {archives_short} very small, {hosts_replaced} on replaced hosts\n\
          stalls        {archive_stalls:>12}   of all archives at once; {shared_holes} reports of a gap in every \
          archive\n\
          records read  {read:>12}   by subscribers; {read_past_retention} past retention\n\
@@ -623,14 +625,15 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
          link failures {cuts:>12}   {partitions} partitions, {pauses} pauses\n\
          crashes       {crashes:>12}   {drains} graceful stops, {epochs} epochs, {clock_jumps} clock steps\n\
-         power cuts    {power_cuts:>12}   {power_cuts_of_all} cluster-wide; {stops_of_all} full shutdowns, \
+         power cuts    {power_cuts:>12}   {power_cuts_of_all} hit all servers; {stops_of_all} full shutdowns, \
          {disk_failures} failed disks, {journals_spoilt} damaged journals\n\
          slow syncs    {slow_syncs:>12}   of up to several seconds, in {with_slow_disks} schedules\n\
          disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, \
          {disks_back} returned later\n\
          restores      {restores:>12}   from journals or backups; {rollbacks} rollbacks of all disks\n\
-         older builds  {with_releases:>12}   schedules; a minority stayed broken in {with_lasting_faults} schedules\n\
-         catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
+         older builds  {with_releases:>12}   schedules had an older release; a minority of the servers stayed broken \
+         in {with_lasting_faults} schedules\n\
+         catch-ups     {catch_ups:>12}   times a server was far behind and fetched a snapshot\n\
          exclusions    {set_asides:>12}   times a server saw a peer excluded as slow\n\
          recovery      {p50:>9.1} ms   median from the last fault to the last answer; p99 {p99:.1} ms, max {max:.1} \
          ms\n\

@@ -34,10 +34,12 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
     match redundancy(servers) {
         ArchiveRedundancy::Safe => None,
         // `warning` says what to do.
-        ArchiveRedundancy::Lost => Some("a cursor needs transactions that no archive has".to_owned()),
+        ArchiveRedundancy::Lost => {
+            Some("a registered reader cannot continue, because it needs transactions that no archive has".to_owned())
+        }
         _ if !fetching.is_empty() => Some(format!(
-            "the archive of {} is fetching transactions that cursors still need: do not stop or erase another server \
-             until the fetch is complete",
+            "the archive of {} is fetching transactions that registered readers still need. Do not stop or erase \
+             another server until the fetch is complete",
             named(fetching)
         )),
         ArchiveRedundancy::Scarce if whole.len() < majority_of(servers.len()) => {
@@ -47,8 +49,8 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
                 format!("only the archive of {}", named(whole))
             };
             Some(format!(
-                "{holders} is known to have all the transactions that cursors still need. To avoid losing those \
-                 transactions, do not erase any server. Wait for the cursors to catch up, or check that the other \
+                "{holders} is known to have all the transactions that registered readers still need. Do not erase any \
+                 server, or those transactions may be lost. Wait for the readers to catch up, or check that all \
                  archives are running, intact and large enough"
             ))
         }
@@ -64,7 +66,8 @@ pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
     let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
     let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole) };
     Some(format!(
-        "cursors still need {} of archived transactions, so keep archive.dir on {holders} along with the saved state",
+        "keep archive.dir on {holders} as well as the saved state. The archive holds {} of transactions that \
+         registered readers have not acknowledged yet",
         size(needed)
     ))
 }
@@ -102,8 +105,8 @@ fn too_few_are_on(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the archives will not keep transactions for cursors, because archiving is off on a majority of the servers. \
-         Set archive.size on {}",
+        "archiving is off on a majority of the servers, so the archives will not keep transactions for registered \
+         readers that fall behind. Set archive.size on {}",
         named(off)
     ))
 }
@@ -123,7 +126,7 @@ pub(super) fn words(archive: &Archive) -> String {
     };
     let mut used = format!("{} of {}", size(archive.bytes), size(archive.limit_bytes));
     if archive.needed_bytes > 0 {
-        used = format!("{used}, {} needed by cursors", size(archive.needed_bytes));
+        used = format!("{used}, {} needed by registered readers", size(archive.needed_bytes));
     }
     let reach = format!("from number {oldest} ({} old)", long(archive.reach_s * 1e3));
     let mut parts = vec![archive.state.to_owned(), reach, used];

@@ -77,7 +77,7 @@ pub(super) fn lines(servers: &[Report]) -> String {
     let dropped = match backlogs.cursors_dropped {
         0 => String::new(),
         count => {
-            format!("cursors dropped by --drop-after so far: {count} (the servers' logs name them)\n")
+            format!("readers dropped by --drop-after so far: {count} (the servers' logs name them)\n")
         }
     };
     if backlogs.fullest.is_empty() {
@@ -167,7 +167,8 @@ pub(super) fn details(server: &Report) -> Vec<String> {
         format!("registered participants: {count}; their quotas add up to {quotas} of {}", size(backlog)),
     ];
     if backlogs.cursors != count || backlogs.cursors_dropped > 0 {
-        lines.push(format!("{} cursors; {} were dropped by --drop-after", backlogs.cursors, backlogs.cursors_dropped));
+        let dropped = backlogs.cursors_dropped;
+        lines.push(format!("registered readers: {}; dropped by --drop-after: {dropped}", backlogs.cursors));
     }
     lines.extend(offers(server).into_iter().chain(shortage(server)));
     lines.extend(Lag::warning(&backlogs.fullest));

@@ -74,7 +74,7 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
-            "the server must first write a complete checkpoint".to_owned()
+            "the server is still writing a checkpoint to its journal".to_owned()
         }
         _ => return None,
     };
@@ -115,18 +115,15 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     // A bare majority waits for one more server. The shortest wait that is left decides when it goes on.
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
-        Some(0.0) => {
-            "The servers that are up are about to stop waiting and resume ordering, unless their journals turn out to \
-             be stale"
-                .to_owned()
-        }
+        Some(0.0) => "The running servers will resume ordering in a moment, unless their journals turn out to be stale"
+            .to_owned(),
         Some(left) if left.is_finite() => {
             format!(
-                "If no other server joins, the majority will continue on its own in {} (journal.patience)",
+                "If no other server joins, the running servers will resume ordering in {} (journal.patience)",
                 long(left)
             )
         }
-        Some(_) => "Because journal.patience = never, the majority will never continue on its own. If a host is \
+        Some(_) => "The running servers will wait indefinitely, because journal.patience = never. If a host is \
              gone for good, restart the other servers with a shorter journal.patience"
             .to_owned(),
         None if voters < needed => {
@@ -141,11 +138,11 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
         }
         None => match heir.journal.as_ref()?.patience_ms {
             Some(patience) => format!(
-                "If only a bare majority of the servers comes back, those servers will wait {} (journal.patience) \
-                 before they resume ordering",
+                "If only {needed} of the servers come back, they will wait {} (journal.patience) before they resume \
+                 ordering",
                 long(patience)
             ),
-            None => "Ordering will not resume with only a bare majority, because journal.patience = never".to_owned(),
+            None => format!("Ordering will not resume with only {needed} servers, because journal.patience = never"),
         },
     };
     Some(words)

@@ -68,10 +68,10 @@ impl SlowServer {
             None if self.set_aside => "The server is still up and voting, but the others do not wait for it",
             None => "The server is still voting on time",
             Some(GivenUp::Speed) => {
-                "The server cannot keep up, so the cluster is slowing down to avoid leaving it behind (see slow.keep)"
+                "The server cannot keep up, so the cluster is slowing down to that server's pace (see slow.keep)"
             }
             Some(GivenUp::SpareVote) => {
-                "The server is falling behind, so the cluster cannot tolerate another failure: do not stop another \
+                "The server is falling behind, so the cluster cannot tolerate another failure. Do not stop any other \
                  server (see slow.keep)"
             }
         };
