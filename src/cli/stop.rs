@@ -36,7 +36,7 @@ Each server saves its state to disk as it exits, even with the journal off. When
 continue with the next order number. This command waits only for the processes on this host, so let the other servers \
 exit before you power off their hosts.
 
-The command stops nothing if most servers lack the disk space to save their state. It never stops a server that \
+If most servers lack the disk space to save their state, the command refuses to run. It never stops a server that \
 belongs to another instance. Old versions that have no journal cannot save their state, so the order is lost if most \
 servers run such a version.
 
@@ -258,12 +258,12 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
     let outlook = match fate {
         Fate::NoOrder => return Vec::new(),
         Fate::Kept => {
-            "the order is kept: the servers write their state to disk as they exit, so wait for them to exit before \
+            "the order is kept: the servers save their state to disk as they exit. Wait for the servers to exit before \
              you power off their hosts"
         }
         Fate::Unknown | Fate::NoRoom => {
-            "this stop may lose the order: a majority of the servers must save their state to disk, and too few have \
-             confirmed that they can"
+            "this stop may lose the order, because fewer than a majority of the servers have confirmed that they can \
+             save their state to disk"
         }
         Fate::Ends => {
             "this stop will lose the order, because most servers keep their state in memory only. Order numbers that \
@@ -359,16 +359,16 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
             }
             let said = if absence == Absence::Foreign { absence.words() } else { "does not answer" };
             return Some(format!(
-                "server {id} {said}, though server {by} heard it a moment ago. If server {id} has just exited, try \
-                 again. Otherwise, {CHECK_THIS_HOST}"
+                "server {id} {said}, though server {by} heard from it a moment ago. If server {id} has just exited, \
+                 try again. Otherwise, {CHECK_THIS_HOST}"
             ));
         }
     }
     // Some server names an instance (`stranger` has it if it counts as foreign), but the cluster's own is unknown.
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!(
-            "it is unclear which instance to stop, because no instance is reported by a majority of the servers. \
-             Choose one with --instance. Details: {}",
+            "it is unclear which instance to stop, because there is no majority of servers with the same instance id. \
+             Choose the instance with --instance. Details: {}",
             describe_all()
         ));
     }

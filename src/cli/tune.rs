@@ -30,8 +30,8 @@ const APPLY_EXAMPLES: &str = "Examples:
   ordain tune apply ./my-profile.toml --stage buffers
 
 The changes are recorded in /var/lib/ordain-tune/applied.json, and ordain-tune.service reapplies them at boot. Some \
-stages write drop-ins for ordain@.service, irqbalance and GRUB. The stage af_xdp is applied only if you name it. \
-Interrupts that the kernel manages, such as NVMe's, cannot be moved off the isolated cores.
+stages write drop-ins for ordain@.service, irqbalance and GRUB. The `af_xdp` stage runs only if you list it in \
+--stage. Interrupts that the kernel manages, such as NVMe's, cannot be moved off the isolated cores.
 
 If you write your own systemd unit, it must pass $ORDAIN_TUNING on to the server, and allow unlimited locked memory.";
 const REVERT_EXAMPLES: &str = "Examples:
@@ -169,7 +169,7 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
             let stages = &args.stages.stages;
             let only = if stages.is_empty() { String::new() } else { format!(" --stage {}", stages.join(",")) };
             let needs_hands = found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::ByHand));
-            let fix = if needs_hands { "Some must be fixed by hand. Fix the others" } else { "Fix them all" };
+            let fix = if needs_hands { "Some settings must be fixed by hand. Fix the rest" } else { "Fix them all" };
             out::note(format_args!("{fix} with: ordain tune apply {}{only}", profile.name));
         }
     }
@@ -300,7 +300,8 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                     Err(cause) if is_managed(subject, &cause) => {
                         record.managed.insert(subject.clone());
                         out::line(format_args!(
-                            "{stage}: {subject} was left at {is}, because the kernel manages this interrupt"
+                            "{stage}: {subject} is still {is}, because the kernel manages this interrupt and does not \
+                             allow changes"
                         ))?;
                     }
                     Err(cause) => {

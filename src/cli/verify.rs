@@ -141,8 +141,8 @@ fn text_among(report: &Report, others: Others) -> String {
     let mut text = String::new();
     if report.seems_incomplete && others != Others::Expected {
         text += &format!(
-            "a trace seems to be missing: {} of the numbers {}..{} are not in these traces. Pass the traces of all \
-             clients that used the cluster at that time. If a load test was killed, its last requests are missing \
+            "a trace seems to be missing: {} of the order numbers {}..{} are not in these traces. Pass the traces of \
+             all clients that used the cluster at that time. If a load test was killed, its last requests are missing \
              from its trace\n",
             report.holes, report.order_first, report.order_last
         );
@@ -219,8 +219,7 @@ fn limits(report: &Report, others: Others) -> String {
     let mut text = String::new();
     if report.lines_missing > 0 {
         text += &format!(
-            "lines missing {:>12}: the traces are incomplete, because some sessions have gaps in their request \
-             numbers\n",
+            "lines missing {:>12}: the traces are incomplete, because they skip some of a client's requests\n",
             report.lines_missing
         );
     }
@@ -230,20 +229,21 @@ fn limits(report: &Report, others: Others) -> String {
                 format!("gaps in the order: the {} missing numbers may belong to other clients", report.holes)
             }
             Kind::SequenceHole => {
-                format!("gaps in participants' sequences ({count}): other clients' transactions may fill them")
+                format!("gaps in participants' sequences ({count}): the missing numbers may belong to other clients")
             }
-            Kind::HistoryLength => {
-                format!("whether the servers' retention limit explains the short histories ({count}); see --retained")
-            }
+            Kind::HistoryLength => format!(
+                "responses that list too few earlier transactions ({count}): the servers may have deleted those \
+                 transactions; see --retained"
+            ),
             _ => {
-                format!("who sent the transactions that appear in histories but not in these traces ({count} entries)")
+                format!("references to unknown transactions ({count}): other clients may have sent those transactions")
             }
         };
         text += &format!("not checked   {what}\n");
     }
     if !report.unchecked.is_empty() {
         text += "checked       order numbers and transactions match one to one, sequence numbers and timestamps \
-                 increase, the order respects real time, and histories agree with the traces and with each other\n";
+                 increase, the order respects real time, and the responses agree about earlier transactions\n";
         if others == Others::Unknown {
             text += "use --shared if other clients used the cluster, or --strict to report each gap as a violation\n";
         }

@@ -55,7 +55,7 @@ impl SessionRefusals {
 impl fmt::Display for SessionRefusals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.lacks_majority() {
-            write!(f, "no quorum, because no majority of the servers reports the same instance: ")?;
+            write!(f, "no quorum, because too few servers report the same instance id: ")?;
         }
         for (index, (address, reply)) in self.0.iter().enumerate() {
             let comma = if index > 0 { ", " } else { "" };
@@ -73,8 +73,8 @@ impl fmt::Display for SessionRefusals {
         if self.lacks_majority() {
             write!(
                 f,
-                ". If you know the cluster's instance, pass it (--instance), so that the client needs an answer from \
-                 only one server"
+                ". If you know the cluster's instance id, pass it with --instance. The client then needs an answer \
+                 from only one server"
             )?;
         }
         Ok(())

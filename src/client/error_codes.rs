@@ -251,7 +251,8 @@ impl From<OrderError> for Error {
             OrderError::WindowExceeded => Code::WindowExceeded,
             OrderError::SessionsFull => Code::SessionsFull,
             OrderError::ParticipantsFull => {
-                return Self::new(Code::ParticipantsFull, "too many participant ids: raise ledger.participants");
+                let text = "too many participant ids are in use; raise the server setting ledger.participants";
+                return Self::new(Code::ParticipantsFull, text);
             }
             OrderError::TxDiffers => Code::TxDiffers,
             OrderError::RequestDiffers | OrderError::Malformed(_) => Code::Refused,

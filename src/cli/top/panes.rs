@@ -57,7 +57,7 @@ fn latency(server: &Report) -> Vec<String> {
     }
     let rate = |name: &str| count_or_dash(server.rates.get(name).copied());
     lines.push(format!(
-        "rates  {} datagrams/s in, {} out, {} system calls/s, busy {} ms/s",
+        "rates  {} datagrams/s in, {}/s out, {} syscalls/s, busy {} ms/s",
         rate("received_per_s"),
         rate("sent_per_s"),
         rate("enters_per_s"),
@@ -86,7 +86,7 @@ fn links(server: &Report) -> Vec<String> {
     }
     if let Some(deaf) = server.peers.iter().find(|peer| peer.one_way_fault == Some(true)) {
         lines.push(String::new());
-        lines.push(format!("One-way link: server {} does not hear this server. Check the network.", deaf.id));
+        lines.push(format!("One-way link: server {} receives nothing from this server. Check the network.", deaf.id));
     }
     lines
 }
@@ -99,7 +99,7 @@ fn bound(server: &Report) -> Vec<String> {
         format!("{:<44}{:>12} us", "D, the failure timeout", us(server.d_ns)),
         format!(
             "{:<44}{:>12} us",
-            "slowest datagram of the last second",
+            "longest network delay in the last second",
             or_dash(slowest.map(|max| format!("{max:.1}")))
         ),
     ];
@@ -118,7 +118,7 @@ fn bound(server: &Report) -> Vec<String> {
     lines.push(String::new());
     let over = count_or_dash(server.over_d);
     let all = count_or_dash(server.completions);
-    lines.push(format!("{over} of {all} entries took longer than D plus the clock error"));
+    lines.push(format!("{over} of {all} messages exceeded the failure timeout plus clock error"));
     let [given, corrected] = [server.provisional, server.corrected].map(or_dash);
     lines.push(format!(
         "failure handling {}: {given} provisional answers, {corrected} corrected",
@@ -200,7 +200,7 @@ fn clock(server: &Report) -> Vec<String> {
     let mut lines = vec![
         row("cluster time", or_dash(clock.state).replace('_', " ")),
         row("reference", reference),
-        row("maximum error from the reference (us)", or_dash(clock.error_ns.map(micros))),
+        row("maximum error vs. the reference clock (us)", or_dash(clock.error_ns.map(micros))),
         row("maximum error between two servers (us)", or_dash(server.eps_ns.map(micros))),
         row("wall clock ahead of cluster time (ms)", or_dash(clock.offset_ns.map(|ns| ns / 1_000_000))),
         row("oscillator drift (ppb)", or_dash(clock.drift_ppb)),
@@ -225,13 +225,13 @@ fn queues(server: &Report) -> Vec<String> {
     lines.push(String::new());
     for worker in &server.cores {
         lines.push(format!(
-            "worker {}: {} turns, {} busy, {} overloaded; longest {:.0} us",
+            "worker {}: {} event-loop iterations, the longest took {:.0} us",
             worker.core,
             grouped(worker.turns),
-            grouped(worker.busy),
-            grouped(worker.pressed),
             worker.longest_turn_us
         ));
+        let [busy, overloaded] = [worker.busy, worker.pressed].map(grouped);
+        lines.push(format!("  {busy} iterations had work to do, {overloaded} ran under overload"));
     }
     lines
 }

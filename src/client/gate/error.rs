@@ -92,39 +92,40 @@ impl fmt::Display for GateError {
         match self {
             Self::OtherInstance { me, ours, told } => write!(
                 f,
-                "participant {me}: a response came from instance {told}, but this gate follows instance {ours}. The \
-                 cluster's numbering has restarted. Reconcile the participant's data, and create a new gate"
+                "participant {me}: a response came from instance {told}, but this gate follows instance {ours}. Order \
+                 numbers from the two instances are unrelated. Reconcile the participant's data, and create a new gate"
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
-                "participant {me}: place {seq} was reported as transaction {} (order number {}), and also as \
-                 transaction {} (order number {})",
+                "participant {me}: two reports disagree about position {seq}. The first has transaction {} (order \
+                 number {}), and the second has transaction {} (order number {})",
                 held.tx, held.order, told.tx, told.order
             ),
             Self::TwoPlaces { me, tx, held, told } => {
-                write!(f, "participant {me}: transaction {tx} was reported at place {held}, and also at place {told}")
+                write!(f, "participant {me}: transaction {tx} was reported at two positions, {held} and {told}")
             }
             Self::NotRising { me, earlier, later } => write!(
                 f,
-                "participant {me}: place {} has order number {}, but the later place {} has order number {}. Order \
-                 numbers must increase, so check the process that forwards these places",
+                "participant {me}: position {} has order number {}, but the later position {} has order number {}. \
+                 Order numbers must increase, so check the process that forwards the servers' responses",
                 earlier.seq, earlier.order, later.seq, later.order
             ),
             Self::Malformed { me, seq, what } => write!(
                 f,
-                "participant {me}: the response for place {seq} is invalid ({what}). Request the place again from its \
-                 sender or from the servers"
+                "participant {me}: the response for position {seq} is invalid ({what}). Request the response again \
+                 from its sender or from the servers"
             ),
             Self::FarAhead { me, seq, released, window } => write!(
                 f,
-                "participant {me}: place {seq} arrived too early. It is more than {window} places ahead of place \
-                 {released}, the last one that the gate released. Fetch the places in between, then pass place {seq} \
-                 to the gate again"
+                "participant {me}: the response for position {seq} arrived too early. The gate has reached position \
+                 {released}, and can buffer only {window} positions ahead. Fetch the missing transactions, then pass \
+                 this response to the gate again"
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,
-                "participant {me}: the servers no longer have place {needed}, which the participant needs next. Their \
-                 oldest place is {from}. Restore the participant from a newer copy"
+                "participant {me}: the servers no longer have the transaction at position {needed}, which the \
+                 participant needs next. The oldest available position is {from}. Restore the participant from a newer \
+                 copy"
             ),
         }
     }

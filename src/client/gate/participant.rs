@@ -207,10 +207,10 @@ impl Participant {
             let before = reported[count - 1];
             let seq = ParticipantSeq::new(before.seq.get().saturating_sub(1));
             if count > HISTORY_MAX {
-                return Err(malformed("its history exceeds the maximum depth"));
+                return Err(malformed("it lists too many earlier transactions"));
             }
             if seq == ParticipantSeq::default() {
-                return Err(malformed("its history goes back beyond place 1"));
+                return Err(malformed("it lists transactions before position 1"));
             }
             let earlier = Place { seq, order, tx };
             if order >= before.order {
@@ -221,7 +221,7 @@ impl Participant {
         }
         let reported = &reported[..count];
         if place.seq == ParticipantSeq::default() || reported.iter().any(|place| place.order == OrderNo::default()) {
-            return Err(malformed("places and order numbers begin at 1"));
+            return Err(malformed("positions and order numbers begin at 1"));
         }
         self.check_window(place.seq)?;
         self.accept(instance, reported, provisional)
@@ -268,7 +268,7 @@ impl Participant {
         let me = self.me;
         self.heard_from(instance)?;
         if place.seq == ParticipantSeq::default() || place.order == OrderNo::default() || instance == Instance::NONE {
-            return Err(GateError::Malformed { me, seq: place.seq, what: "places and order numbers begin at 1" });
+            return Err(GateError::Malformed { me, seq: place.seq, what: "positions and order numbers begin at 1" });
         }
         self.check_window(place.seq)?;
         if let Some(error) = self.conflict(&place) {

@@ -261,7 +261,7 @@ impl Outcomes {
             if self.warnings.is_due(responder.silence) {
                 let fix = "check the servers, their addresses, the key and `act.allowed`";
                 self.warnings
-                    .say(format_args!("no server accepts the outcomes of participant {}; {fix}", responder.id));
+                    .say(format_args!("no server is accepting results from participant {}; {fix}", responder.id));
             }
         }
         self.flush();

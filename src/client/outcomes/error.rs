@@ -59,55 +59,53 @@ impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout => f.write_str(
-                "timed out waiting for the outcome, but the transaction keeps its place in the order. Request the \
-                 outcome again, or repeat the call with the same id. If the timeouts continue, check that the servers \
-                 are up, and run `ordain participant list` to see what the service is waiting for. Also check that a \
-                 replica still stores this outcome",
+                "timed out waiting for the result, but the transaction is already ordered. Request the result again, \
+                 or repeat the call with the same id. If the timeouts continue, check `ordain status` and `ordain \
+                 participant list`, and make sure that a replica still stores the result",
             ),
             Self::Unattended(id) => write!(
                 f,
-                "timed out waiting for the outcome, because participant {id} has no responder (a process that \
-                 publishes its outcomes). The transaction keeps its place in the order. Start a responder, such as one \
-                 of the replicas in `ordain participant list`. Then request the outcome again, or repeat the call with \
-                 the same id"
+                "timed out waiting for the result, because participant {id} has no responder (a process that publishes \
+                 its results). The transaction is already ordered. Start one of the participant's replicas (see \
+                 `ordain participant list`). Then request the result again, or repeat the call with the same id"
             ),
             Self::Forbidden => f.write_str(
-                "this principal may not read the transaction's outcomes. It did not send the transaction, and has no \
-                 read access to any of the participants. An operator can grant access in `read.allowed`",
+                "this principal may not read the transaction's results. The principal did not send the transaction, \
+                 and has no read access to any of the participants. An operator can grant access in `read.allowed`",
             ),
             Self::MayNotAct(id) => write!(
                 f,
-                "this principal may not publish outcomes for participant {id}; an operator must grant that right in \
-                 `act.allowed` (`inherit` is not enough)"
+                "this principal may not publish results for participant {id}. An operator must grant that right \
+                 explicitly in `act.allowed`; the value `inherit` does not grant it"
             ),
             Self::Lost => f.write_str(
                 "this transaction is not in the order, because the cluster was restored, rolled back or started \
                  afresh. Check whether the transaction's participants applied it",
             ),
-            Self::Unsupported => f.write_str("the servers run a release that does not support outcomes; upgrade them"),
+            Self::Unsupported => f.write_str("the servers are too old to relay participants' results; upgrade them"),
             Self::NotNamed(id) => {
                 write!(f, "participant {id} is not in this transaction; use one of the transaction's participants")
             }
             Self::NoParticipant => f.write_str(
-                "this handle can only ask for outcomes, because it was opened without a participant id. To publish \
-                 outcomes, pass the id when you open the handle",
+                "this handle can only request results, because it was opened without a participant id. To publish \
+                 results, pass the id when you open the handle",
             ),
             Self::TooLong(len) => write!(
                 f,
-                "an outcome of {len} bytes is too long; split it into numbered outcomes of at most {OUTCOME_MAX} \
-                 bytes"
+                "a result of {len} bytes is too long; split it into parts of at most {OUTCOME_MAX} bytes, and publish \
+                 each part under its own outcome number"
             ),
             Self::Changed => f.write_str(
-                "this outcome was already published with different bytes, and cannot change; use another outcome \
-                 number for the new bytes",
+                "a different result was already published under this outcome number, and cannot be changed; publish \
+                 the new result under another number",
             ),
             Self::Full => write!(
                 f,
-                "{OPEN_MAX} requests for outcomes are already open, which is the limit; collect or cancel some of the \
+                "{OPEN_MAX} requests for results are already open, which is the limit; collect or cancel some of the \
                  open requests"
             ),
             Self::InvalidTicket => f.write_str(
-                "this is not a ticket, or it is truncated; pass the ticket exactly as the client library returned it",
+                "the ticket is invalid or truncated; pass the ticket exactly as the client library returned it",
             ),
             Self::Servers(count) => {
                 write!(f, "{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers")

@@ -30,10 +30,10 @@ impl Sides {
     pub(crate) fn overdue(&mut self, has_heard: bool) -> Option<String> {
         let Overdue { subject, waited, is_unattended } = self.questions.overdue.take()?;
         let why = if is_unattended {
-            "that participant has no responder (a process that publishes its outcomes); start one"
+            "that participant has no responder (a process that publishes its results); start one of its replicas"
         } else if has_heard {
             "the participant may be lagging (see `ordain participant list`), or the servers may be down. It is also \
-             possible that the participant never produced this outcome, or has deleted it"
+             possible that the participant never produced this result, or has deleted it"
         } else {
             "no server has answered; check the servers, their addresses and the key"
         };
@@ -41,7 +41,7 @@ impl Sides {
         let order = subject.landmark.order;
         let id = subject.participant;
         let seconds = waited.get() / Span::secs(1).get();
-        Some(format!("waited {seconds} s for outcome {number} of transaction {order} from participant {id}: {why}"))
+        Some(format!("waited {seconds} s for result {number} of transaction {order} from participant {id}: {why}"))
     }
 
     fn is_majority(&self, servers: ServerSet) -> bool {

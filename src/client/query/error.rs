@@ -56,9 +56,8 @@ impl fmt::Display for QueryError {
             Self::NotMember(server) => {
                 write!(
                     f,
-                    "server {server} cannot answer right now. Either it is not a member of the cluster at the moment, \
-                     or it is still finding out whether these transactions are archived. Try another server, or retry \
-                     later"
+                    "server {server} cannot answer right now. It may be joining or leaving the cluster, or still \
+                     searching for these transactions in the archives. Try another server, or retry later"
                 )
             }
             Self::Overloaded(server) => {
@@ -67,8 +66,8 @@ impl fmt::Display for QueryError {
             Self::Gone { from } => {
                 write!(
                     f,
-                    "these records are past retention; continue from {from}, which is the next record that the servers \
-                     still have"
+                    "these records are past retention and no longer available; continue from {from}, the next record \
+                     that the servers still have"
                 )
             }
             Self::InstanceChanged(instance) => {
@@ -82,8 +81,8 @@ impl fmt::Display for QueryError {
             Self::Version { server, version } => {
                 write!(
                     f,
-                    "server {server} uses wire version {version}, but this client uses {VERSION}; use a client from \
-                     the same release as the servers"
+                    "server {server} uses wire protocol version {version}, but this client uses {VERSION}; use a \
+                     client from the same release as the servers"
                 )
             }
             Self::Refused(server, Refusal::Malformed) => write!(

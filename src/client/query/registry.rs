@@ -98,8 +98,8 @@ impl fmt::Display for RegistryError {
             ),
             Self::Unsupported => write!(
                 f,
-                "registered participants or named cursors are not available yet, because a server runs an older \
-                 release or has not been heard from. Make sure that all servers are upgraded and running"
+                "the cluster does not support this operation yet, because a server runs an older release or has not \
+                 reported its version. Make sure that all servers are upgraded and running"
             ),
             Self::NotRegistered(id) => {
                 write!(
@@ -109,14 +109,14 @@ impl fmt::Display for RegistryError {
             }
             Self::PastTheEnd { last } => write!(
                 f,
-                "cannot acknowledge that number, because the participant's sequence ends at {last}. Give a number that \
-                 the participant has applied in this instance"
+                "cannot acknowledge that number, because the participant's sequence ends at {last}. Give a sequence \
+                 number that the participant has received from this cluster and applied"
             ),
             Self::TooMany => {
                 write!(
                     f,
-                    "the cluster has reached its limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors; \
-                     remove a participant or cursor first"
+                    "the cluster has reached its limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors \
+                     (saved read positions); remove a participant or cursor first"
                 )
             }
             Self::NoMemory { most } => write!(
@@ -140,12 +140,12 @@ impl fmt::Display for RegistryError {
             Self::NoCursor(id) => write!(f, "there is no {id}; `ordain participant list` shows all cursors"),
             Self::Gone(after) => write!(
                 f,
-                "the cursor cannot start after number {after}, because the transactions that follow are past retention \
-                 or exceed the quota. Ask for a larger quota. If that does not help, add the cursor without a start \
+                "the cursor cannot start after number {after}, because the transactions that follow have been deleted \
+                 or would exceed the quota. Try a larger quota. If that does not help, add the cursor without a start \
                  position, and copy another replica's state"
             ),
             Self::StartAhead(after) => {
-                write!(f, "the sequence has not reached number {after}; check the cursor's start position")
+                write!(f, "no transaction has number {after} yet; give the cursor an earlier start position")
             }
             Self::Unnamed => {
                 write!(
@@ -156,12 +156,11 @@ impl fmt::Display for RegistryError {
             }
             Self::OrderForbidden => write!(
                 f,
-                "this principal may not use a cursor that follows the whole order. To add or remove such a cursor, the \
-                 principal needs `all` in `admin.allowed`. To acknowledge transactions, it needs `all` in \
-                 `act.allowed`"
+                "this principal may not use a cursor that covers all participants. To add or remove such a cursor, the \
+                 principal needs `all` in `admin.allowed`. To acknowledge transactions, it needs `all` in `act.allowed`"
             ),
             Self::NoArchive => {
-                write!(f, "an unlimited quota needs an archive; set archive.size on a majority of the servers")
+                write!(f, "an unlimited quota needs on-disk archiving; set archive.size on a majority of the servers")
             }
             Self::Query(error) => write!(f, "{error}"),
         }
@@ -369,8 +368,9 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "you gave no name, so this adds an unnamed cursor. The servers will keep each \
-                                 transaction until you acknowledge it on the unnamed cursor too";
+        let advice_if_unnamed = "you gave no name, so this adds an unnamed cursor. The servers will then keep each \
+                                 transaction until the unnamed cursor has also acknowledged it, so the backlog can \
+                                 fill up";
         let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {
             bytes.is_none_or(|bytes| has_quota(state, bytes))
