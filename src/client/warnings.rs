@@ -48,8 +48,9 @@ impl Warnings {
         self.servers = actual;
         if usize::from(actual) != listed {
             self.say(format_args!(
-                "the cluster has {actual} servers, but this client was given {listed}, so the client may stop working \
-                 when a server fails. Give the client the addresses of all servers, starting with server 1"
+                "this client may stop working when a server fails, because the cluster has {actual} servers and the \
+                 client's address list has {listed}. Give the client the addresses of all servers, starting with \
+                 server 1"
             ));
         }
     }
@@ -62,9 +63,9 @@ impl Warnings {
         }
         self.next_gap_at = now.plus(WARN_EVERY);
         self.say(format_args!(
-            "the servers cannot tell yet whether transaction {tx} was ordered, because the available archives have a \
-             gap in the period since its retry token was issued. Check `ordain status` for a server that is down or an \
-             archive that has failed, and retry with the same id and token"
+            "the servers cannot tell yet whether transaction {tx} was ordered. They need to search everything that was \
+             archived since its retry token was issued, but part of that history is unavailable. Check `ordain status` \
+             for a server that is down or an archive that has failed. Then retry with the same id and token"
         ));
     }
 

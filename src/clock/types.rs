@@ -80,7 +80,8 @@ impl Reason {
                  limit"
             }
             Self::Jumped => {
-                "this host's clock jumped relative to most other servers, or drifts more than clock.drift_ppm allows"
+                "this host's clock jumped relative to most other servers' clocks, or is drifting faster than \
+                 clock.drift_ppm allows"
             }
             Self::Backwards => "this host's clock went backwards",
             Self::Alone => "no server with a synchronized clock is reachable",

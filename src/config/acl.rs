@@ -277,7 +277,7 @@ pub fn name_in(entry: &str) -> Option<&str> {
 fn why_no_entry(text: &str, before: &str) -> String {
     let ids = text.replace('-', "..");
     if text.is_empty() {
-        "the entry is empty; remove a comma, or write `none` to list nobody".to_owned()
+        "the entry is empty; remove the extra comma, or write `none` for an empty list".to_owned()
     } else if !before.is_empty() && ids.split('+').all(|ids| range(ids.trim()).is_ok()) {
         format!("commas separate principals; join ids with +, as in `{before}+{ids}`")
     } else {
@@ -307,7 +307,8 @@ fn why_no_range(text: &str) -> String {
         [Ok(a), Ok(b)] => format!("write the range `{text}` as `{}..{}`", a.min(b), a.max(b)),
         _ if text.contains('=') => "put a comma between principals".to_owned(),
         _ => format!(
-            "`{text}` is not valid; write `all`, an id up to {}, or a range like 7..9, and join ids with +",
+            "`{text}` is not valid; write `all`, a single id (at most {}), or a range like 7..9. You can join ids with \
+             +",
             u32::MAX
         ),
     }

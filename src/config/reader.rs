@@ -154,7 +154,7 @@ impl Reader<'_> {
             (key.to_lowercase(), ValueSource::Set)
         };
         if let Some(why) = environment::leftover(&value, &place) {
-            let allowed = "the value alone, or in one pair of quotes".to_owned();
+            let allowed = "only the value, with or without quotes".to_owned();
             let mend = "remove any comment or stray quote".to_owned();
             let why = Wrong::Form(why.to_owned());
             self.faults.push(ConfigFault::Value { place, key, value: literal(&value), why, allowed, mend });

@@ -91,7 +91,8 @@ impl fmt::Display for Flaw {
         match self {
             Self::NoNumber => f.write_str("this is not a number"),
             Self::Comma => f.write_str(
-                "a comma is ambiguous in a number: write thousands like 1000 or 1_000, and decimals like 1.5",
+                "a comma is ambiguous in a number: write 1000 or 1_000 for a thousand, and use a point for decimals \
+                 (1.5)",
             ),
             Self::NoUnit(number) => write!(f, "the unit is missing: write {number}s or {number}ms"),
             Self::Unit(unit) => write!(f, "the unit `{unit}` is not valid here"),

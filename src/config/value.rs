@@ -278,19 +278,19 @@ impl Kind {
             Self::Choice(words) => words.join(" or "),
             Self::Path => "a path".to_owned(),
             Self::Map => {
-                "auto, or threads like `order@2 | ingress@3`: one `order` role and 1 to 8 `ingress` roles, with `+` \
-                 between roles that share a thread. `house` and `egress` are optional, and each needs its own thread"
+                "auto, or a list of threads like `order@2 | ingress@3`. The list needs one `order` role and 1 to 8 \
+                 `ingress` roles. Use `+` to put several roles on one thread. The roles `house` and `egress` are \
+                 optional, and cannot share a thread"
                     .to_owned()
             }
             Self::Weights => {
-                "none, or principals with weights from 1 to 1000, like `billing=4, reports=2`, with each name listed \
-                 once"
+                "none, or a list like `billing=4, reports=2` that names each principal once, with a weight from 1 to \
+                 1000"
                     .to_owned()
             }
             Self::AllowedOrInherit => format!("{INHERIT}, {}", Self::Allowed.allowed()),
             Self::Allowed => {
-                "all, none, or principals with up to 4096 ids and ranges, like `audit=all, billing=7+100..199`"
-                    .to_owned()
+                "all, none, or a list like `audit=all, billing=7+100..199` with at most 4096 ids and ranges".to_owned()
             }
             Self::Host => "an IP address or host name that the other servers can reach".to_owned(),
         }

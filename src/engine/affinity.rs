@@ -65,7 +65,7 @@ impl fmt::Display for Placement {
             Some((priority, Ok(()))) => write!(f, ", fifo priority {priority}"),
             Some((priority, Err(cause))) => write!(
                 f,
-                ", normal priority (fifo {priority} refused: {cause}; real-time priority needs CAP_SYS_NICE or \
+                ", normal priority (cannot set real-time priority {priority}: {cause}; grant CAP_SYS_NICE, or set \
                  LimitRTPRIO={priority})"
             ),
         }

@@ -96,7 +96,7 @@ impl fmt::Display for Advised {
         let mib = |bytes: usize| bytes >> 20;
         write!(
             f,
-            "{} MiB of tables present in memory, of which {} MiB are in huge pages",
+            "{} MiB of internal tables are resident in memory, including {} MiB in huge pages",
             mib(self.present),
             mib(self.large)
         )?;

@@ -81,8 +81,8 @@ impl Backends {
         self.refused.as_ref().map(|why| {
             format!(
                 "falling back to plain sockets. They need more system calls, so latency is higher and peak throughput \
-                 is lower. Cause: {why}. If plain sockets are fast enough for you, select the `plain` path to silence \
-                 this warning"
+                 is lower. Cause: {why}. If plain sockets are fast enough for you, silence this warning by setting \
+                 engine.path to `plain`"
             )
         })
     }

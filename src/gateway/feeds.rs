@@ -257,8 +257,8 @@ fn why_unserved(subscription: &Subscription) -> Problem {
     if let Some(withheld) = subscription.why_held().filter(|_| subscription.server().is_some()) {
         Problem::temporary(Code::Unavailable, withheld)
     } else if subscription.server().is_some() {
-        let detail = "the reachable servers cannot serve this read yet, because they have no quorum or have not caught \
-            up to your bookmark; retry the request, and check `ordain status`";
+        let detail = "the reachable servers cannot serve this read yet. Either they have no quorum, or they have not \
+            caught up to the position that you asked for. Retry the request, and check `ordain status`";
         Problem::temporary(Code::Unavailable, detail)
     } else {
         let detail = "no server answered the read in time; retry the request. If this persists, check `ordain \

@@ -69,7 +69,7 @@ impl Metrics {
             writeln!(page, r#"{name}{{route="{route}",status="{status}",code="{code}"}} {count}"#)?;
         }
 
-        let help = "Time from a request's headers to its answer. A read includes its wait for transactions.";
+        let help = "Time from request headers to response, including any time that a read waits for transactions.";
         let name = declare(page, "request_seconds", "histogram", help)?;
         for (route, histogram) in self.durations.borrow().iter() {
             let bounds = BOUNDS.iter().map(|bound| duration(Span::micros(*bound)).as_secs_f64().to_string());

@@ -202,15 +202,15 @@ impl SendError {
 }
 
 fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, len: usize) -> fmt::Result {
-    let owner = participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"));
+    let owner = participant.map_or_else(|| "a subscriber".to_owned(), |id| format!("participant {id}"));
     let argument = participant.map_or_else(|| "all".to_owned(), |id| id.to_string());
     let quota_kib = QUOTA_FOR_ANY_DATA >> 10;
     write!(
         f,
-        "the quota of {owner} is too small for a payload of {len} bytes, because a transaction may fill at most half \
-         of the quota. Send a smaller payload, or raise the quota. To allow payloads of any size, run `ordain \
-         participant add {argument} --quota {quota_kib}KiB` (add --cursor NAME for a named cursor). If you have not \
-         set a quota, raise ledger.backlog on all servers instead"
+        "a payload of {len} bytes is too large, because it would fill more than half of the quota of {owner}. Send a \
+         smaller payload, or raise the quota. If you have not set a quota, raise ledger.backlog on all servers. \
+         Otherwise, run `ordain participant add {argument} --quota {quota_kib}KiB` (with --cursor NAME for a named \
+         cursor). That quota is enough for any payload"
     )
 }
 
@@ -224,14 +224,14 @@ impl fmt::Display for SendError {
             ),
             Self::OrderBacklogged => write!(
                 f,
-                "a subscriber to the whole order is backlogged: its unacknowledged transactions have filled its \
-                 cursor's quota or the servers' backlog space. Retry once the subscriber has caught up or its cursor \
-                 has been removed (see `ordain participant list`)"
+                "a subscriber to the whole order is backlogged: its unacknowledged transactions have filled its quota \
+                 or the servers' backlog space. Retry once the subscriber has caught up or has been removed (see \
+                 `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
-                "forbidden: this key may not write to these participants; use another key, or add this key's principal \
-                 to write.allowed on the servers"
+                "forbidden: this client's key may not write to these participants. Use another key, or grant this key \
+                 access in write.allowed on the servers"
             ),
             Self::DataTooLong { len, max } if *len > LONG_DATA_MAX => write!(
                 f,
@@ -246,11 +246,10 @@ impl fmt::Display for SendError {
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,
-                "the transaction may or may not have been ordered, so do not commit or abort it yet. One server \
-                 refused the payload of {len} bytes, which is above its write.data_max of {max} bytes. But the client \
-                 also sent the transaction to a server that has since restarted or stopped answering, and that server \
-                 may have had a higher limit. To find out whether the transaction was ordered, ask its participants \
-                 once all servers are up"
+                "the transaction may or may not have been ordered, so do not commit or abort it yet. Once all servers \
+                 are up, ask the participants whether they received it. One server refused the payload of {len} bytes, \
+                 because its write.data_max is {max} bytes. But a server with a higher limit may have accepted the \
+                 transaction before restarting or becoming unreachable"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
@@ -260,25 +259,26 @@ impl fmt::Display for SendError {
             ),
             Self::OutOfTurn => write!(
                 f,
-                "not ordered, because an earlier transaction of this client has failed: collect all results, call \
-                 resume, and resend everything from the first failure onward"
+                "not ordered, because an earlier transaction from this client failed. Wait for the results of all \
+                 pending transactions, and call the client's `resume` method. Then resend the first failed transaction \
+                 and all later ones"
             ),
             Self::InOrderUnsupported => write!(
                 f,
-                "the cluster cannot yet keep a client's transactions in the order in which they were sent, because a \
-                 server runs an older release; upgrade all servers"
+                "the cluster cannot preserve the order in which this client sends transactions, because a server runs \
+                 an older release; upgrade all servers"
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}. This transaction is not in the restored \
-                 order. All transactions after the cut are lost, so undo them at the participants. Then resend this \
-                 transaction with a new client, a new token and the same id"
+                "the restored cluster (instance {running}) does not have this transaction. The cluster was restored \
+                 from {cut}, and all later transactions were lost. Undo the lost transactions at the participants. \
+                 Then resend this transaction with the same id, using a new client and a new retry token"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,
-                "the cluster was rolled back: it no longer has the transaction that had order number {seen}. Alert an \
-                 operator, and reconcile the participants. Resend this transaction only if the participants do not \
-                 have it, using a new client, a new token and the same id"
+                "the cluster was rolled back, and has lost the transaction with order number {seen}. Alert an \
+                 operator, and reconcile the participants' data with the cluster. If the participants do not have the \
+                 transaction that you are sending, resend it with the same id, using a new client and a new retry token"
             ),
             Self::Submit(error) => write!(f, "{error}"),
             Self::Order(error) => write!(f, "{error}"),

@@ -35,9 +35,10 @@ const LOCK_TIMEOUT: Span = Span::secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceFileError {
     /// The file is damaged.
-    #[error("{}: the file is damaged ({what}), so this server's instance is unknown. Restore the file from a copy. \
-        If all servers have lost their state, you can instead start a new order with `ordain new-instance --config \
-        FILE --id N --yes ID`. ID is the instance id that the other servers report", .path.display())]
+    #[error("{}: the file is damaged ({what}), so this server cannot tell which cluster state it belongs to. Restore \
+        the file from a copy. If all servers have lost their state, you can instead start an empty cluster with \
+        `ordain new-instance --config FILE --id N --yes ID`. ID is the instance id that the other servers \
+        report", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -72,8 +73,9 @@ pub enum InstanceFileError {
     },
     /// The file of another instance has appeared while the server runs.
     #[error(
-        "{}: the file changed while this server was running, and now names a different instance, {found}. The file \
-         was not overwritten. If the file's disk was mounted after this server started, restart this server",
+        "{}: this server did not update the file, because the file changed after startup and now belongs to another \
+         cluster state (instance {found}). If the file's disk was mounted after this server started, restart this \
+         server",
         .path.display()
     )]
     #[non_exhaustive]

@@ -125,8 +125,8 @@ impl LineageFile {
         let old = Contents::read(&self.path)?;
         if old != self.seen && old.is_some() {
             return Err(io::Error::other(
-                "something else replaced this file while the server was running, so the server left it untouched; \
-                 restart this server",
+                "the server did not update this file, because the file was replaced after the server started; restart \
+                 this server",
             ));
         }
         let text = new.text();

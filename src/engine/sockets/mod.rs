@@ -184,9 +184,9 @@ impl Sockets {
         let with_gso = self.ports.iter().filter(|port| port.gso.is_on()).count();
         let gso = match with_gso {
             _ if all == 0 => "",
-            0 => ", no gso (disabled, or refused by the kernel or device: datagrams are sent one by one)",
+            0 => ", no gso (segmentation offload is disabled or unsupported, so datagrams are sent one by one)",
             _ if with_gso == all => " gso",
-            _ => " gso (disabled or refused on some sockets, which send datagrams one by one)",
+            _ => " gso (some sockets cannot use segmentation offload, so they send datagrams one by one)",
         };
         let gro = if self.iter().any(Socket::merges) { " gro" } else { "" };
         [gso, gro].concat()

@@ -170,9 +170,9 @@ pub enum UringError {
     },
     /// More buffers than the kernel's rings have entries for.
     #[error(
-        "engine.receive_buffers = {receive}, engine.send_buffers = {send}: too many buffers for the kernel's rings \
-         when one worker has {sockets} sockets; halve the larger setting, or use engine.map to give each role its own \
-         worker"
+        "engine.receive_buffers = {receive}, engine.send_buffers = {send}: io_uring cannot handle this many buffers \
+         for a thread with {sockets} sockets. Halve the larger setting, or use engine.map to spread the sockets over \
+         more threads"
     )]
     Entries {
         /// As configured.

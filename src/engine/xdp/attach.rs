@@ -207,7 +207,8 @@ impl WorkerSockets {
 /// Returns each worker's share of the device.
 pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Result<Vec<Bypass>, XdpError> {
     let first = workers.iter().flatten().next().filter(|_| cfg!(target_endian = "little"));
-    let first = first.ok_or_else(|| XdpError::new("this path needs a socket and a little-endian CPU", USE_IO_URING))?;
+    let reason = "kernel bypass needs a little-endian CPU and at least one open socket";
+    let first = first.ok_or_else(|| XdpError::new(reason, USE_IO_URING))?;
     let device = Device::of(first.local(), peer)?;
     let served = served_by(&device, workers);
     let all_queues = device::receive_queues(&device.name);
@@ -236,7 +237,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         }
     }
     let program = program::load(&redirects.map, device.index, &rules(&device, &served));
-    let program = program.map_err(device.failed("load the XDP program (needs Linux 6.1 or later) for"))?;
+    let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1 or later, on"))?;
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
@@ -252,7 +253,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
     let watch =
         neighbours::Watch { netlink, policies, device: device.index, name: device.name.clone(), queues: all_queues };
     let neighbours = watch.start(redirects, workers.len());
-    let neighbours = neighbours.map_err(device.failed("start the thread that tracks the neighbours of"))?;
+    let neighbours = neighbours.map_err(device.failed("start the thread that tracks the neighbour (ARP) table of"))?;
     let mut bypasses = Vec::with_capacity(workers.len());
     for (sockets, neighbours) in by_worker.into_iter().zip(neighbours) {
         bypasses.push(Bypass {
