@@ -46,8 +46,8 @@ impl fmt::Display for NoVotes {
             }
             Self::IdInUse | Self::IdWasUsed => write!(
                 f,
-                "the id for this service's votes (the service id plus {FIRST_SEQUENCE}) is already used by a \
-                 participant or an access list; give the service another id"
+                "a participant or an access list already uses the id that this service needs for its votes (the \
+                 service id plus {FIRST_SEQUENCE}); give the service another id"
             ),
             Self::OldServers => f.write_str("a server runs a release that does not support votes; upgrade all servers"),
         }

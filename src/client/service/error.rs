@@ -97,8 +97,8 @@ impl ServeError {
 }
 
 const REBUILD: &str = "restart this replica from a fresh copy of another replica's store";
-const TRUST: &str = "If this replica is right and the others are wrong, do this instead: (1) stop the other replicas; \
-    (2) start this one with `trust_through` set to the last order number; (3) rebuild the others from its store";
+const TRUST: &str = "If you suspect that the other replicas are the faulty ones, first read docs/operate/services.md, \
+    which explains how to keep this replica's data with `trust_through`";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
     f.write_str("this replica is stopping because it differs from its service: ")?;
@@ -106,27 +106,26 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         Difference::Raised(reason) => write!(
             f,
             "another replica has applied transaction {order}, but here the function failed ({reason}). Restart this \
-             replica with the same function, tables and settings as the others, or {REBUILD}. {TRUST}"
+             replica with the same code, tables and settings as the others, or {REBUILD}. {TRUST}"
         ),
         Difference::AppliedFailedCall => {
             write!(
                 f,
-                "it has applied transaction {order}, which another replica or the operator has marked as failed; \
-                 {REBUILD}"
+                "this replica has applied transaction {order}, which another replica or the operator has marked as \
+                 failed; {REBUILD}"
             )
         }
         Difference::OtherVerdicts => write!(
             f,
             "this replica and the replica that voted first read different verdicts, at or before transaction {order}. \
-             The fault is in the shard that gave those verdicts. Either a replica of that shard has diverged, or a \
-             call failed there after giving its verdict. Repair that shard first. Then {REBUILD}. {TRUST}"
+             The fault is in the shard that gave those verdicts, so repair that shard first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
             "its results or decline messages up to transaction {order} differ from those of the replica that voted \
-             first. If the only change is a reworded decline message, the data is intact. In that case, deploy the new \
-             text to all replicas, and start this one with `trust_through` set to {order}, or to the last order number \
-             that used the old text. If you reworded nothing, make the function deterministic, and {REBUILD}. {TRUST}"
+             first. If you only reworded a decline message, the data is intact. Deploy the new text to all replicas, \
+             and start this replica with `trust_through` set to {order}, or to the last order number that used the old \
+             text. If you reworded nothing, follow \"A replica has stopped\" in docs/operate/services.md"
         ),
         Difference::OtherResults => write!(
             f,
@@ -142,8 +141,8 @@ impl fmt::Display for ServeError {
             Self::Store(error) => write!(f, "this replica cannot continue: {error}"),
             Self::Subscription(SubscriptionError::Gone { next, oldest }) => write!(
                 f,
-                "this replica needs transaction {next} of its sequence, but the oldest transaction that the servers \
-                 still have is {oldest}; {REBUILD}"
+                "this replica needs the transaction with sequence number {next}, but the oldest transaction that the \
+                 servers still have is {oldest}; {REBUILD}"
             ),
             Self::Subscription(error) => write!(f, "{error}"),
             Self::Cursor(error @ RegistryError::MayNotAdminister(id)) => {

@@ -194,9 +194,9 @@ impl Peers {
         let Some(cursor) = self.moved_without_votes.filter(|_| !self.has_warned_of_move) else { return };
         self.has_warned_of_move = true;
         settings.warn(format_args!(
-            "{cursor} is advancing, but its reader does not vote. That is fine if the reader is a subscriber. If it is \
-             a replica that runs release 0.1.2, upgrade it. That release applies duplicate calls, which newer replicas \
-             skip, so a duplicate would make the replicas diverge"
+            "a client is reading this service's calls without voting ({cursor}). If the client is only a subscriber, \
+             ignore this warning. If it is a replica on release 0.1.2, upgrade it. Otherwise the replicas can diverge, \
+             because 0.1.2 applies duplicate calls and newer releases skip them"
         ));
     }
 

@@ -45,8 +45,8 @@ impl Presence {
         let thread = IoThread::start("ordain-presence", move |woken| {
             if let Err(error) = watch(&settings, &watched, &unsettled, woken) {
                 settings.warn(format_args!(
-                    "the heartbeat thread has failed ({error}). During a long call, callers may \
-                     therefore think that this replica is down"
+                    "the heartbeat thread has failed ({error}), so this replica may appear to be down while it runs a \
+                     long call"
                 ));
             }
         })?;
@@ -102,7 +102,7 @@ fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken:
         let call = activity.running_call.load(Ordering::Relaxed);
         if warnings.is_due(busy_for) && call != 0 {
             settings.warn(format_args!(
-                "the function has run for {} s on call {call}. If the call hangs at every replica, run `ordain \
+                "the function has run for {} s on call {call}. If the call hangs on every replica, run `ordain \
                  participant fail {} {call}`, and restart the replicas",
                 busy_for.get() / Span::secs(1).get(),
                 settings.service

@@ -96,8 +96,8 @@ impl CheckpointFilter {
 impl VotePosition {
     /// Reads what [`Store::votes`] has returned.
     pub(super) fn read(stored: &str) -> Result<Option<Self>, StoreError> {
-        let invalid = "the stored vote position is damaged, or is in the format of a later release; start this replica \
-            from a copy of a peer's store";
+        let invalid = "the voting state in the replica's store is damaged, or uses the format of a later release; \
+            start this replica from a copy of another replica's store";
         match stored.trim() {
             "" => Ok(None),
             text => Ok(Some(Self::parse(text).ok_or(invalid)?)),
@@ -147,8 +147,8 @@ pub(super) struct Notes {
 impl Notes {
     /// Reads what [`Store::notes`] has returned.
     fn read(stored: &str) -> Result<Self, StoreError> {
-        let invalid = "the replica's stored notes are damaged, or are in the format of a later release; start this \
-            replica from a copy of a peer's store";
+        let invalid = "Ordain's metadata in the replica's store is damaged, or uses the format of a later release; \
+            start this replica from a copy of another replica's store";
         match stored.trim() {
             "" => Ok(Self::default()),
             text => Ok(Self::parse(text).ok_or(invalid)?),

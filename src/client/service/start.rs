@@ -206,7 +206,7 @@ impl Start {
             Ok(Admission::Denied(why)) if !needs_votes => return Ok(Next::Done(Started::WithoutVotes(why))),
             // Old servers are worth waiting for, since an upgrade replaces them.
             Ok(Admission::Denied(why)) if commits_together && why != NoVotes::OldServers => {
-                return Err(ServeError::Together(format!("this service cannot commit together with others: {why}")));
+                return Err(ServeError::Together(format!("this service cannot use the `together` setting: {why}")));
             }
             Ok(Admission::Denied(why)) => why.to_string(),
             Err(error) if may_pass(&error) => error.to_string(),
@@ -214,7 +214,10 @@ impl Start {
         };
         let now = clock::monotonic();
         if self.warnings.is_due(now.since(self.begun_at)) {
-            settings.warn(format_args!("waiting, because {} cannot be added yet: {obstacle}", settings.cursor));
+            settings.warn(format_args!(
+                "waiting to start, because the replica cannot register yet ({}): {obstacle}",
+                settings.cursor
+            ));
         }
         Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY))))
     }

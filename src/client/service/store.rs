@@ -337,8 +337,8 @@ impl FromStr for Record {
     type Err = StoreError;
 
     fn from_str(text: &str) -> Result<Self, StoreError> {
-        let invalid = "a stored result is damaged, or is in the format of a later release; start this replica from a \
-            copy of a peer's store";
+        let invalid = "a stored result is damaged, or uses the format of a later release; start this replica from a \
+            copy of another replica's store";
         Self::parse(text).ok_or_else(|| invalid.into())
     }
 }

@@ -34,7 +34,7 @@ impl Together {
             shards.clear();
         }
         if let Some(shard) = shards.iter().find(|shard| votes::sequence_of(**shard).is_none()) {
-            return Err(format!("participant {shard} cannot commit together with others: {}", NoVotes::IdTooLarge));
+            return Err(format!("participant {shard} cannot be listed in `together`: {}", NoVotes::IdTooLarge));
         }
         Ok(Self { shards, since })
     }
@@ -47,8 +47,8 @@ impl Together {
             return Ok(());
         }
         Err(format!(
-            "this replica's `together` is missing {}. This shard has already committed calls together with those \
-             shards. Such a partnership is permanent, so {ADVICE}",
+            "this replica's setting `together` is missing {}. This shard has already committed calls with those \
+             shards, and that partnership is permanent. To fix this, {ADVICE}",
             listed(&missing)
         ))
     }
@@ -66,9 +66,9 @@ impl Together {
         if self.shards.is_empty() {
             return Err(format!(
                 "this replica has no `together` setting, but its store shows that it has decided a call together with \
-                 other shards. That partnership is permanent, so {ADVICE}. There is one exception: the stored call may \
-                 have failed because another shard's `together` was wrong. If so, and this shard has never committed \
-                 with others, start the replica once with `trust_through` set to the last order number"
+                 other shards. That partnership is permanent, so {ADVICE}. If this shard has never committed with \
+                 other shards, the cause may be a wrong `together` setting on another shard. In that case, start this \
+                 replica once with `trust_through` set to the last order number"
             ));
         }
         if self.since <= together_at {
@@ -76,8 +76,8 @@ impl Together {
         }
         Err(format!(
             "the starting time of `together` is too late; it must be at most {together_at}. This shard already commits \
-             together with other shards, and a later starting time would make it commit alone again. Even when you add \
-             a shard, keep the starting time unchanged"
+             together with other shards, and a later starting time would make it commit alone again. Keep the original \
+             starting time, even when you add a shard"
         ))
     }
 

@@ -46,8 +46,8 @@ impl fmt::Display for FailCallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSuchCall => f.write_str(
-                "the service has no call with that number, or the call is past retention; `ordain participant list` \
-                 shows the progress of its replicas",
+                "the service has no call with that number, or the servers no longer store the call; `ordain \
+                 participant list` shows the progress of its replicas",
             ),
             Self::Succeeded => f.write_str(
                 "a replica has already applied that call, so it can no longer be marked as failed. Copy that \
@@ -62,7 +62,7 @@ impl fmt::Display for FailCallError {
                 "failing the call would have no effect, because that participant's replicas do not send votes. Check \
                  the participant id. If the id is correct, upgrade the replicas",
             ),
-            Self::Timeout => f.write_str("no answer in time, but the call may already be marked as failed; try again"),
+            Self::Timeout => f.write_str("timed out, so the call may or may not be marked as failed; try again"),
             Self::Other(ServeError::Cursor(error)) => write!(f, "{error}"),
             Self::Other(ServeError::Vote(error)) => write!(f, "{error}"),
             Self::Other(error) => write!(f, "{error}"),

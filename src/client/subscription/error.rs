@@ -149,9 +149,9 @@ fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running:
     write!(
         f,
         "the subscription cannot continue: its position belongs to instance {expected}, but the cluster runs instance \
-         {running}. First check the addresses, in case this is the wrong cluster. If the cluster was restored, roll \
-         the participant and its effects back to a bookmark from before the restore point, which `ordain status \
-         --details` shows. If the cluster started a new order, the participant must start again from an empty state"
+         {running}. Check that the addresses point to the right cluster. If the cluster was restored, roll the \
+         participant back to a bookmark from before the restore point (see `ordain status --details`). If the cluster \
+         was started from scratch, restart the participant with an empty state"
     )
 }
 
@@ -161,25 +161,25 @@ fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) ->
     f.write_str(if is_stalled {
         "the servers that answer have no quorum; see `ordain status`"
     } else {
-        "check whether the servers are down or have too many subscribers. Also check that the addresses and client \
-         ports (UDP) are correct and not blocked, and that the key belongs to this cluster and is not revoked"
+        "check whether the servers are down or have too many subscribers. Then check the addresses, the client ports \
+         (UDP) and any firewall. Finally, check that the key belongs to this cluster and is not revoked"
     })
 }
 
 fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<OrderNo>, waited: Span) -> fmt::Result {
     let seconds = std::time::Duration::from_nanos(waited.get()).as_secs_f64();
-    write!(f, "transactions have been withheld for {seconds:.1} s by the option `behind`: ")?;
+    write!(f, "the `behind` option has withheld transactions for {seconds:.1} s: ")?;
     match position {
         Some(position) => write!(
             f,
-            "the standby {name} has only reached order number {position}; check the standby's follower and its network \
-             link"
+            "the standby {name} has only reached order number {position}; check the standby's `ordain backup --follow` \
+             process and its network link"
         ),
         None => write!(
             f,
-            "the option names the standby {name}, but the cluster has no cursor of that name. After a failover, remove \
-             the option. Otherwise check the name in `ordain participant list`, and start the standby's follower, \
-             which adds the cursor"
+            "the standby {name} is not registered with the cluster. If you have failed over, remove the option. \
+             Otherwise, check the name in `ordain participant list`, and start `ordain backup --follow` on the standby \
+             to register it"
         ),
     }
 }
@@ -201,10 +201,9 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::Gone { next, oldest } => write!(
                 f,
-                "the subscription cannot continue, because transaction {next} of the sequence is past retention (the \
-                 oldest available is {oldest}). Restore the participant from a newer copy. To prevent this in future, \
-                 register the participant (`ordain participant add`), so that the servers keep its unacknowledged \
-                 transactions"
+                "the subscription cannot continue, because the servers no longer store sequence number {next} (the \
+                 oldest available is {oldest}). Restore the participant from a newer copy. To make the servers keep \
+                 unacknowledged transactions from now on, register the participant with `ordain participant add`"
             ),
             Self::PastTheEnd { position, last } => write!(
                 f,
@@ -214,13 +213,13 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::Forbidden => write!(
                 f,
-                "the servers denied this principal read access; an operator can grant access in `read.allowed`. A \
-                 monitor key can only read status, regardless of that setting"
+                "the servers denied this key read access; an operator can grant access in `read.allowed`. A monitor \
+                 key can only read status, regardless of that setting"
             ),
             Self::MayNotAct => write!(
                 f,
-                "the acknowledgement was refused: this principal may not act for the participant; an operator can \
-                 allow that in `act.allowed`"
+                "the acknowledgement was refused: this key may not act for the participant; an operator can grant \
+                 permission in `act.allowed`"
             ),
             Self::NoCursor(id) => write!(
                 f,
@@ -258,8 +257,8 @@ impl fmt::Display for SubscriptionError {
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,
-                "this key may not read {cursor}, which the option `behind` needs. Servers before 0.1.5 show that \
-                 cursor only to a principal with `all` in `read.allowed`; upgrade the servers, or grant that right"
+                "the `behind` option needs the standby's position ({cursor}), but this key may not read it. Upgrade \
+                 the servers to 0.1.5 or later, or grant the key `all` in `read.allowed`"
             ),
             Self::Unconfirmed { seq } => write!(
                 f,

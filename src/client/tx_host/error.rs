@@ -188,14 +188,14 @@ impl fmt::Display for OrderError {
             ),
             Self::NotMember => write!(
                 f,
-                "no server that answered is a member of the cluster at the moment; retry later, and check `ordain \
-                 status`"
+                "none of the servers that answered is currently a member of the cluster; retry later, and check \
+                 `ordain status`"
             ),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction was ordered. Either the first attempt is past \
-                 retention, or this key may not write to the transaction's participants. To find out the outcome, \
-                 check whether the participants have received the transaction"
+                "the servers can no longer tell whether the transaction was ordered. Either the first attempt was too \
+                 long ago, or this key may not write to the transaction's participants. To find out, check whether the \
+                 participants have received the transaction"
             ),
             Self::SessionUnknown => {
                 write!(

@@ -591,8 +591,8 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         };
         self.settings.warn(format_args!(
-            "transaction {} repeats the id of transaction {}. Another replica ({cursor}) does not vote, so it will \
-             apply this duplicate. This replica applies the duplicate too, so that the two do not diverge. To prevent \
+            "transaction {} repeats the id of transaction {}. This replica is applying the duplicate to stay \
+             consistent with another replica ({cursor}), which does not vote and will also apply it. To prevent \
              duplicates, upgrade or remove the other replica, or use retry tokens",
             self.call.order, original.order
         ));

@@ -79,7 +79,7 @@ impl Turn<'_> {
         if self.succeeds_here()? {
             self.settings.warn(format_args!(
                 "transaction {} succeeded here, but replica {peer} declined it first ({text}), so the transaction has \
-                 no effect. The two replicas differ: compare their functions and databases, and rebuild the faulty \
+                 no effect. The two replicas have diverged. Compare their code and databases, and rebuild the faulty \
                  replica from the correct one",
                 self.call.order
             ));
@@ -118,8 +118,8 @@ impl Turn<'_> {
             return Ok(Next::Commit);
         }
         Err(ServeError::Together(
-            "another replica of this service speculates, which requires this replica's store to implement \
-             `Store::votes`. Make the store save `Commit::votes`, and restart the replica"
+            "this replica's store must implement `Store::votes`, because another replica of this service uses the \
+             `speculate` option. Make the store save `Commit::votes`, and restart the replica"
                 .to_owned(),
         ))
     }
@@ -129,7 +129,7 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}. The replica that voted first got a different outcome. This replica continues \
+                "transaction {} {what}. The replica that voted first got a different result. This replica continues \
                  only because `trust_through` is set. Participants {} acted on the first vote and will not roll back, \
                  so correct their data with a compensating call",
                 self.call.order,
@@ -186,13 +186,13 @@ impl Turn<'_> {
         let caveat = if self.batch.progress.notes.partners.contains(&shard) {
             ""
         } else {
-            ". That participant has never committed a call together with this shard, so check its `together` setting. \
-             Without that setting, it may have applied calls that this shard rejected"
+            ". Check that participant's `together` setting, because it has never committed a call together with this \
+             shard. If the setting is missing, the participant may have applied calls that this shard rejected"
         };
         self.settings.warn(format_args!(
-            "participant {shard} has not voted on transaction {}. The transaction fails regardless of that vote, so \
-             this replica has stopped waiting. Until participant {shard} votes again, declined and failed calls will \
-             not wait for its vote{caveat}",
+            "participant {shard} has not voted on transaction {}. This replica has stopped waiting, because the \
+             transaction fails either way. Declined and failed calls will not wait for participant {shard} until it \
+             votes again{caveat}",
             self.call.order
         ));
         Ok(())
@@ -266,7 +266,8 @@ impl Turn<'_> {
         if *has_witnessed
             && let Some(vote) = tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)
         {
-            return Err(self.may_be_split(&format!("participant {} has finished it without this shard", vote.service)));
+            let evidence = format!("participant {} has finished the transaction without this shard", vote.service);
+            return Err(self.may_be_split(&evidence));
         }
         Ok(())
     }

@@ -30,8 +30,8 @@ impl fmt::Display for FreshError {
             Self::OtherHistory(error) => {
                 write!(
                     f,
-                    "this database does not match the cluster's history of the service. Read from another replica. \
-                     Cause of the mismatch: {error}"
+                    "this database does not match the cluster's transaction history. Read from another replica. Cause \
+                     of the mismatch: {error}"
                 )
             }
             Self::Forbidden(id) => write!(
@@ -79,8 +79,8 @@ impl fmt::Display for Obstacle {
             Self::Refused(server, reason) => {
                 write!(
                     f,
-                    "the servers cannot confirm the latest position (server {server} answered {reason}); see `ordain \
-                     status`"
+                    "the servers cannot confirm the latest position (server {server} refused the request: {reason}); \
+                     see `ordain status`"
                 )
             }
             Self::Version(server, version) => write!(f, "{}", QueryError::Version { server, version }),
@@ -100,7 +100,7 @@ impl fmt::Display for Obstacle {
                 f,
                 "the database has applied {applied} of {needed} calls. Its replica may be down, slow, or waiting for \
                  another shard; see the replica's log. If the replica is up to date, this connection is probably \
-                 reading an old snapshot, so end the connection's transaction and any unfinished queries"
+                 reading an old snapshot. In that case, end its open transaction and any unfinished queries"
             ),
         }
     }

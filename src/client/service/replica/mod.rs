@@ -120,7 +120,7 @@ impl Replica {
     pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if self.has_stopped || self.batch.is_open {
             return Err(ServeError::Store(
-                "it was stopped by an earlier error or interruption; roll back any open transaction, and open the \
+                "an earlier error or interruption stopped the service; roll back any open transaction, and open the \
                  service again"
                     .into(),
             ));
@@ -224,8 +224,8 @@ impl Replica {
             }
             Started::WithoutVotes(why) => {
                 self.settings.warn(format_args!(
-                    "running without votes, because {why}. Without votes, replicas may diverge unnoticed, and a late \
-                     retry is recognized as a duplicate only if it carries its retry token"
+                    "running without votes, because {why}. Replicas may now diverge unnoticed. Also, a late retry may \
+                     be applied twice unless it carries its retry token"
                 ));
                 self.audit = Audit::after(applied);
                 self.batch_max = BATCH_MAX;
@@ -265,9 +265,9 @@ impl Replica {
     fn warn_of_excused(&mut self) {
         for calls in self.audit.excused.drain(..) {
             self.settings.warn(format_args!(
-                "this replica and the replica that voted first got different results or verdicts for at least one \
-                 transaction from {} to {}. This replica continues only because `trust_through` is set. The other \
-                 participants in those transactions will not roll back what they committed",
+                "at least one transaction from {} to {} had a different result or verdict here than on the replica \
+                 that voted first. This replica continues only because `trust_through` is set. The other participants \
+                 in those transactions will not roll back what they committed",
                 calls.start(),
                 calls.end()
             ));
@@ -575,7 +575,7 @@ impl Replica {
             self.answers.committed.push_back(record);
         }
         if count > 0 && !self.batch.progress.keeps_votes {
-            self.give_up_speculation("its store does not implement `votes`");
+            self.give_up_speculation("its store does not implement `Store::votes`");
         }
         Ok(count)
     }

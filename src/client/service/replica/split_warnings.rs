@@ -33,8 +33,8 @@ impl SplitWarnings {
         let outcome = if record.is_declined() { "was declined" } else { "has failed" };
         settings.warn(format_args!(
             "transaction {} {outcome} here, but may have taken effect at participants {}, because they commit \
-             separately from this service. To make such calls take effect everywhere or nowhere, list all their shards \
-             in the `together` setting of every replica. This is logged once for each participant",
+             separately from this service. To make such calls atomic, list all the shards involved in every replica's \
+             `together` setting. This warning appears only once per participant",
             record.order(),
             listed(&separate)
         ));

@@ -112,7 +112,9 @@ impl Standstill {
         }
         for service in self.suspects() {
             for name in listing.stopped(service) {
-                faults.push(format!("replica {name} of service {service} has stopped or was overruled"));
+                faults.push(format!(
+                    "replica {name} of service {service} has stopped or was overruled by another replica's vote"
+                ));
             }
             if absent.contains(&service) {
                 faults.push(format!("no replica of service {service} is listening"));
@@ -121,8 +123,8 @@ impl Standstill {
                 && next < *seq
             {
                 faults.push(format!(
-                    "service {service} has not reached this transaction yet (it is still at call {next}, and this \
-                     transaction is call {seq} in its sequence)"
+                    "service {service} has not reached this transaction yet (the service is at sequence number {next}, \
+                     and this transaction has sequence number {seq})"
                 ));
             }
         }
@@ -135,10 +137,10 @@ impl Standstill {
         let awaited = match &self.awaited {
             Awaited::VoteOf(shard) => format!("the vote of service {shard}"),
             Awaited::Commit => "a replica to commit it".to_owned(),
-            Awaited::OwnVote { undecided } if undecided.is_empty() => "its own vote".to_owned(),
+            Awaited::OwnVote { undecided } if undecided.is_empty() => "the service's own vote".to_owned(),
             Awaited::OwnVote { undecided } => {
                 let ids: Vec<_> = undecided.iter().map(NodeId::to_string).collect();
-                format!("its own vote, and perhaps for a verdict of service {}", ids.join(" or "))
+                format!("the service's own vote, and possibly for a verdict from service {}", ids.join(" or "))
             }
         };
         if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote { .. }) {
@@ -147,7 +149,7 @@ impl Standstill {
         }
         let faults = if faults.is_empty() { String::new() } else { format!(": {}", faults.join("; ")) };
         let order = self.ticket.order();
-        format!("service {service} waits at its call {seq} (order number {order}) for {awaited}{faults}")
+        format!("service {service} is waiting at call {seq} (order number {order}) for {awaited}{faults}")
     }
 }
 

@@ -311,7 +311,7 @@ impl Voter {
             if is_other_earlier {
                 return Err(ServeError::NameInUse(settings.cursor));
             }
-            settings.warn("a second process has started under this name; give each replica a unique name");
+            settings.warn("a second process has started under this replica's name; give each replica a unique name");
         }
         // The other stops when it reads a message that is sent from now on, so send a hello without waiting.
         self.in_flight = None;
