@@ -50,7 +50,7 @@ impl Transaction {
         let wait_for = match (kind, results.as_deref()) {
             (Kind::Send, None) => WaitFor::Place,
             (Kind::Send, Some(_)) => {
-                return Err(Problem::invalid("a send does not return `results`; use /v1/call to get results"));
+                return Err(Problem::invalid("/v1/send does not accept `results`; use /v1/call to get results"));
             }
             (Kind::Call, None) => WaitFor::Result,
             (Kind::Call, Some("all")) => WaitFor::AllResults,
@@ -82,8 +82,8 @@ pub(crate) fn check_framing(headers: &HeaderMap) -> Result<(), Problem> {
     for (name, plain) in [(CONTENT_ENCODING, "identity"), (TRANSFER_ENCODING, "chunked")] {
         if !headers.get_all(&name).iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(plain.as_bytes())) {
             return Err(Problem::invalid(format_args!(
-                "the gateway does not decompress bodies; send the payload exactly as its readers should receive it, \
-                 and omit the header {name}"
+                "the gateway does not decompress bodies; omit the header {name}, and send exactly the bytes that the \
+                 participants should receive"
             )));
         }
     }
@@ -174,7 +174,8 @@ fn retry_token(headers: &HeaderMap, seal: &Seal) -> Result<Option<RetryToken>, P
     seal.read_token(text).map(Some).ok_or_else(|| {
         Problem::invalid(format_args!(
             "the header {TOKEN_HEADER} is not valid; send exactly the token that you got from /v1/retry-token before \
-             the first attempt. A token works only on gateways that connect to the cluster under the same key name"
+             the first attempt. If another gateway issued the token, both gateways must use client keys with the same \
+             name"
         ))
     })
 }
@@ -284,8 +285,8 @@ impl Fresh {
                  `ordain_state` unchanged",
             ));
         }
-        let wrong_target = "`target` was changed or truncated, or belongs to another participant; send the text from \
-            the previous answer unchanged, or omit it";
+        let wrong_target = "`target` was changed or truncated, or belongs to another participant; copy `target` \
+            exactly from the previous response, or omit it";
         let target = match body.target.as_deref() {
             None | Some("") => None,
             Some(text) => Some(seal.read_target(service, text).ok_or_else(|| Problem::invalid(wrong_target))?),

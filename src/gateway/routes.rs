@@ -212,7 +212,7 @@ impl Routes {
         let usages = [
             Usage {
                 name: "requests_in_flight",
-                help: "Sends, calls, reads and fresh reads in flight.",
+                help: "Requests in flight (sends, calls, reads and freshness checks).",
                 used: self.slots.in_flight(),
                 max: REQUESTS_MAX,
             },

@@ -93,7 +93,7 @@ impl Sender {
         let (reply, ended) = oneshot::channel();
         let deadline = clock::monotonic().plus(self.timeout);
         self.state.borrow_mut().add(Job { transaction, deadline, was_repeated: false, reply, _slot: slot });
-        ended.await.unwrap_or_else(|_| Err(Error::new(Code::Internal, "the gateway has dropped the request")))
+        ended.await.unwrap_or_else(|_| Err(Error::new(Code::Internal, "the gateway unexpectedly dropped the request")))
     }
 
     /// Gets a token. Unless a server has just answered, that takes a round trip.

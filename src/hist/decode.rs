@@ -25,7 +25,7 @@ pub(super) const SHORT: &str = "the histogram is truncated: copy the log again, 
 const DAMAGED: &str = "the histogram is damaged: copy the log again, or delete this line";
 const DOUBLE: &str =
     "a DoubleHistogram (floating-point values) is not supported: record integer nanoseconds in a Histogram";
-const SHIFTED: &str = "a V1 histogram whose values were shifted is not supported: write it again as V2";
+const SHIFTED: &str = "V1 histograms with shifted values are not supported: save the log in the V2 encoding";
 const UNKNOWN: &str = "the histogram is damaged, or its encoding is not version V0, V1 or V2: copy the log again";
 
 /// Cookies, without the size of a word. The compressed form of each has the next number.

@@ -61,10 +61,9 @@ const HEAD: &str = "StartTimestamp";
 /// The name of the last column, for writers that call the first something else.
 const LAST_COLUMN: &str = "Interval_Compressed_Histogram";
 
-const NO_ROW: &str =
-    "this line is neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
-const TABLE: &str = "this is a table of percentiles, without histograms; use the interval log that it was made from";
-const NO_END: &str = "a line is longer than 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
+const NO_ROW: &str = "this line is not in HdrHistogram log format: use a log from `ordain load --hist`, for example";
+const TABLE: &str = "this file is a table of percentiles and has no histograms; use the original interval log";
+const NO_END: &str = "a line is longer than 64 MiB, so this file is probably not an HdrHistogram log";
 const ZEROS: &str =
     "found NUL bytes and no line break: is this an HdrHistogram log? If it is, remove the NUL bytes with `tr -d '\\0'`";
 const GZIP: &str =

@@ -50,8 +50,8 @@ impl Time {
             (Self::After(span), _) => return Ok(Timestamp::new(zero.get().saturating_add(span.get()))),
             (_, None) => {
                 return Err(
-                    "cannot be a time of day, because the log has no header with its start time; give seconds, such \
-                     as 30s",
+                    "cannot be a time of day, because the log does not record when it started; give seconds, such as \
+                     30s",
                 );
             }
             (Self::At(at), _) => return Ok(at),

@@ -42,10 +42,7 @@ pub struct Header {
 pub enum BackupError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error(
-        "the source is not a backup; the path must be a directory with a journal, or a file that `ordain backup` \
-         wrote"
-    )]
+    #[error("the source is not a backup; give either a file written by `ordain backup` or a journal directory")]
     NoBackup,
     #[error(
         "the backup has format version {0}, but this release reads up to version {VERSION}; use the release that wrote \

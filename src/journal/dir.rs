@@ -477,7 +477,7 @@ fn allocate(file: &File, len: u32) -> io::Result<()> {
         match posix_fallocate(file, 0, len.into()) {
             Err(Errno::EINTR) => {}
             allocated => {
-                let what = "fallocate (used to reserve disk space for the journal in advance)";
+                let what = "fallocate, so the journal's disk space is not reserved in advance";
                 let is_refused = sandbox::call(what, allocated)?.is_none();
                 if is_refused {
                     file.set_len(len.into())?;

@@ -61,24 +61,24 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If you cannot make \
-         the file readable, delete it, but only if you are sure that the journal was not restored from an old copy",
+        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If you are sure that \
+         the journal was not restored from an old copy, you can delete the file instead",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
     #[error("this server's previous journal is not in {}", .dir.display())]
     Missing { dir: PathBuf },
-    #[error("the journal in {} is outdated: this server has since written a newer one", .dir.display())]
+    #[error("the journal in {} is outdated: this server has since written a newer journal", .dir.display())]
     Outdated { dir: PathBuf },
     #[error(
-        "the journal in {} belongs to instance {found}, but this server's `instance` file names {named}",
+        "the journal in {} belongs to instance {found}, but this server's `instance` file specifies {named}",
         .dir.display()
     )]
     OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
     #[error(
         "the journal in {} belongs to a cluster of {found} servers, but {configured} are configured. Revert the list \
-         of servers, or resize the cluster with `ordain restore --lossless`. To start over with an empty order \
-         instead, run `ordain new-instance` for each server",
+         of servers, or resize the cluster with `ordain restore --lossless`. To discard all transactions and start \
+         over, run `ordain new-instance` for each server",
         .dir.display()
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
@@ -111,7 +111,7 @@ fn fix(cause: &io::Error) -> &'static str {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "free some space, or set journal.dir to a larger disk"
         }
-        io::ErrorKind::PermissionDenied => "use sudo, or give the directory to the server's user with `chown -R`",
+        io::ErrorKind::PermissionDenied => "use sudo, or make the server's user the directory's owner with `chown -R`",
         io::ErrorKind::ReadOnlyFilesystem => {
             "mount the file system read-write; under systemd, add the directory to the unit's ReadWritePaths="
         }

@@ -81,10 +81,10 @@ impl fmt::Display for StepError {
             Self::OutOfTurn(Some(_)) => {
                 write!(f, "the switch to the new key is already done; the next step is `ordain key end`")
             }
-            Self::OutOfTurn(None) => write!(f, "no key change is in progress; `ordain key add` starts one"),
+            Self::OutOfTurn(None) => write!(f, "no key change is in progress; to begin, run `ordain key add`"),
             Self::Name(error) => write!(f, "{error}"),
-            Self::Local => write!(f, "the operator's principal `{LOCAL}` cannot be revoked; {INSTEAD}"),
-            Self::Full => write!(f, "the list of revoked principals is full ({REVOKED_MAX} names); {INSTEAD}"),
+            Self::Local => write!(f, "`{LOCAL}` cannot be revoked, because it uses the cluster key; {INSTEAD}"),
+            Self::Full => write!(f, "no more than {REVOKED_MAX} names can be revoked; {INSTEAD}"),
         }
     }
 }

@@ -43,8 +43,7 @@ pub use compat::*;
 pub const FILE_BYTES_MAX: u64 = 32_768;
 
 /// A new cluster key would cut a host off from a cluster that runs.
-const ONLY_NEW: &str = "Do not generate a new cluster key for an existing cluster; `ordain keygen` is only for new \
-    clusters and for principals";
+const ONLY_NEW: &str = "Do not generate a new cluster key with `ordain keygen` if the cluster already exists";
 
 /// A mounted secret cannot be changed by the process that reads it.
 const SHARING: &str = "Mode 440 is also accepted if root owns the file and this process is in the file's group (in \
@@ -133,14 +132,14 @@ impl fmt::Display for KeyError {
         match self {
             Self::Missing(path) => write!(
                 f,
-                "{}: no such key file; copy it from another host of the cluster. For a new cluster, make one with \
-                 `ordain keygen {}` and copy it to every host",
+                "{}: no such key file; copy it from another host of the cluster. For a new cluster, create the key \
+                 with `ordain keygen {}` and copy it to every host",
                 path.display(),
                 quoted(path)
             ),
             Self::MissingPrincipal(path) => write!(
                 f,
-                "{}: no such key file; make one with `ordain keygen --client NAME --config FILE {}` on a host of \
+                "{}: no such key file; create the key with `ordain keygen --client NAME --config FILE {}` on a host of \
                  the cluster",
                 path.display(),
                 quoted(path)
@@ -177,7 +176,7 @@ impl fmt::Display for KeyError {
             ),
             Self::Line { path, line } => write!(
                 f,
-                "{}: not a principal's key file, because the line `{line} = ..` is missing; create a key file with \
+                "{}: not a client key file, because the line `{line} = ..` is missing; create a key file with \
                  `ordain keygen --client NAME --config FILE OUT`",
                 path.display()
             ),
@@ -306,7 +305,7 @@ impl Identity {
             path,
             &text,
             &["name", "key"],
-            "a principal's key file must have one `name = ..` and one `key = ..`",
+            "a client key file must have one `name = ..` line and one `key = ..` line",
         )?;
         Ok(Self { name: name.to_owned(), principal, key })
     }

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 
 /// The name of the call that tells how much of a disk is free.
-pub const FREE_SPACE: &str = "statfs, so the free space of its disks is unknown";
+pub const FREE_SPACE: &str = "statfs, so the server cannot check the free disk space";
 
 /// What was refused, and its line until that is taken.
 static REFUSED: Mutex<Vec<(&str, Option<String>)>> = Mutex::new(Vec::new());
@@ -34,7 +34,8 @@ pub fn call<T>(what: &'static str, result: nix::Result<T>) -> io::Result<Option<
 pub fn note(what: &'static str, cause: &io::Error) {
     let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
     if refused.iter().all(|(known, _)| *known != what) {
-        refused.push((what, Some(format!("this host refuses {what}. The server keeps running. Error: {cause}"))));
+        let line = format!("this host does not allow {what}. The server keeps running. Error: {cause}");
+        refused.push((what, Some(line)));
     }
 }
 

@@ -161,9 +161,9 @@ impl<F: Files> Archives<F> {
             let left_out = self.read(|copies| copies.end_at_tears(index))?;
             if !left_out.is_empty() {
                 notices.warn(format_args!(
-                    "{}: skipping order numbers {left_out}, because they come after a gap in the file that was being \
-                     written. Such a gap is normal after a power cut, and only affects transactions that the standby \
-                     had not acknowledged. If there was no power cut, the disk is damaged",
+                    "{}: skipping order numbers {left_out}, which follow a gap in an unfinished archive file. After a \
+                     power cut, this is normal, and the standby had not acknowledged those transactions. If there was \
+                     no power cut, the disk is damaged",
                     dir.display()
                 ));
             }

@@ -129,7 +129,7 @@ pub(super) fn list(marks: &[Mark]) -> Vec<String> {
         .map(|(number, Mark { seconds, text })| format!("{number}: {seconds:.decimals$} s, {text}"));
     let more = marks.get(LISTED_MAX).map(|Mark { seconds, .. }| {
         let count = marks.len() - LISTED_MAX;
-        format!("and {count} more, starting at {seconds:.decimals$} s; zoom in with --from and --to")
+        format!("and {count} more, starting at {seconds:.decimals$} s; use --from and --to to see those events")
     });
     listed.chain(more).collect()
 }

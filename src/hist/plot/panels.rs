@@ -182,7 +182,7 @@ pub(super) fn draw_hiccups(area: &Area<'_>, hiccups: &[Curve<'_>], time: &Range<
     let scale = Scale::of(&rows.map(|point| TimeLine::MAX.value_at(point)).collect::<Vec<_>>());
     let longest = hiccups.iter().map(|curve| curve.series.total.max()).max().unwrap_or(0);
     let title =
-        format!("Hiccups of the load generator's host: longest pause in each interval (maximum {})", readable(longest));
+        format!("Pauses on the load generator's host: longest in each interval (maximum {})", readable(longest));
     let mut chart = panel(area, &title, 0)?.build_cartesian_2d(time.clone(), scale.axis())?;
     chart
         .configure_mesh()

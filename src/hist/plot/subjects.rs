@@ -64,7 +64,7 @@ impl Subjects {
         if hides_stages {
             subjects
                 .notes
-                .push(format!("Only the servers' stage `{MAIN_STAGE}` is drawn; choose other stages with --tag."));
+                .push(format!("Only the server-side `{MAIN_STAGE}` stage is drawn; choose other stages with --tag."));
         }
         if clusters.values().any(|cluster| cluster.len() > 1) {
             subjects

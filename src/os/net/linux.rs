@@ -22,7 +22,7 @@ use crate::route::{Fragments, MtuDiscovery};
 use crate::sandbox::tolerate_refusal;
 
 const V6_ONLY: &str = "IPV6_V6ONLY, so the system default decides whether an IPv6 socket also receives IPv4";
-const MTU_DISCOVER: &str = "IP_MTU_DISCOVER, so a datagram that is too long for its path is fragmented";
+const MTU_DISCOVER: &str = "IP_MTU_DISCOVER, so datagrams larger than the path MTU are fragmented";
 const BUFFERS: &str = "SO_RCVBUF or SO_SNDBUF, so datagrams may be dropped during bursts";
 
 /// The options for a new socket.
@@ -150,7 +150,7 @@ impl Socket {
         let receive = request_buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf);
         let send = request_buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf);
         tolerate_refusal(
-            "SO_RXQ_OVFL, so datagrams that the kernel drops may not be counted",
+            "SO_RXQ_OVFL, so the counters may miss datagrams that the kernel drops",
             setsockopt(&fd, sockopt::RxqOvfl, &1),
         );
         // A hardware timestamp comes in addition to the kernel's, if it is enabled on the device.

@@ -47,11 +47,11 @@ impl fmt::Display for RefusedSend {
         match self.errno {
             // The BSDs and macOS report a full device queue. Linux drops such a datagram without an error.
             libc::ENOBUFS if !cfg!(target_os = "linux") => {
-                f.write_str("its network link is overloaded; reduce the load")
+                f.write_str("the network link is overloaded; reduce the load")
             }
             libc::EPERM => f.write_str(
-                "allow outgoing UDP in its firewall (see `nft list ruleset`), or raise nf_conntrack_max if `dmesg` \
-                 reports that the connection tracking table is full",
+                "allow outgoing UDP in its firewall (see `nft list ruleset`). If `dmesg` reports that the connection \
+                 tracking table is full, raise nf_conntrack_max",
             ),
             libc::EACCES => write!(f, "a route or a security policy blocks that address; see `ip route get {host}`"),
             libc::EADDRNOTAVAIL => {
@@ -59,16 +59,16 @@ impl fmt::Display for RefusedSend {
             }
             // A blackhole route gives EINVAL.
             libc::ENETUNREACH | libc::EHOSTUNREACH | libc::ENETDOWN | libc::ENODEV | libc::EINVAL => {
-                write!(f, "it has no route; bring the link up or add a route (see `ip route get {host}`)")
+                write!(f, "there is no route; bring the link up or add a route (see `ip route get {host}`)")
             }
             libc::EAGAIN => f.write_str(
-                "its send buffers are full. If the network link is overloaded, reduce the traffic. Otherwise, raise \
+                "the send buffers are full. If the network link is overloaded, reduce the traffic. Otherwise, raise \
                  net.core.wmem_max and the limit on open files",
             ),
             libc::ENOBUFS | libc::ENOMEM => {
-                f.write_str("its kernel is out of memory or neighbour table entries; see `dmesg`")
+                f.write_str("the kernel is out of memory, or its neighbour table is full; see `dmesg`")
             }
-            _ => write!(f, "check its routes and its firewall; see `ip route get {host}`"),
+            _ => write!(f, "check the host's routes and firewall; see `ip route get {host}`"),
         }
     }
 }
@@ -122,7 +122,7 @@ mod tests {
             (libc::EPERM, "nf_conntrack_max"),
             (libc::ENETUNREACH, "add a route (see `ip route get 127.0.0.2`)"),
             (libc::EADDRNOTAVAIL, "`ip addr`"),
-            (libc::EIO, "check its routes"),
+            (libc::EIO, "check the host's routes"),
         ] {
             let text = RefusedSend::new(errno, to).unwrap().to_string();
             assert!(text.contains(fix), "{text}");

@@ -77,11 +77,11 @@ impl Report {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum Mismatch {
     /// They name these instances.
-    #[error("they belong to different instances, {0} and {1}")]
+    #[error("the two sources belong to different instances, {0} and {1}")]
     Instances(Instance, Instance),
     /// Their hashes of the order differ.
     #[error(
-        "their orders differ at or before number {0}, which means that the instance was rolled back after one of them \
+        "the two sources disagree at or before order number {0}, so the cluster was rolled back after the older source \
          was written"
     )]
     Histories(OrderNo),

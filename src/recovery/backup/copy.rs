@@ -51,7 +51,7 @@ pub fn run(
     // An empty mount point must not pass for an archive that has nothing new.
     if is_empty && matches!(Copy::open(to), Ok(Some(_))) {
         return Err(Error::no(format!(
-            "{} is empty, though {} has archive files; is the source's disk mounted?",
+            "the source {} is empty, but the destination {} has archive files; check that the source disk is mounted",
             from.display(),
             to.display()
         )));
@@ -75,8 +75,8 @@ pub fn run(
     }
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: already exists, and was not changed. To make an up-to-date copy, choose a new directory. If an \
-             earlier run of this command made the existing copy, that copy is complete as of that run",
+            "{}: already exists, and was not changed. To make an up-to-date copy, choose a new directory. If this \
+             command created the existing copy, that copy is complete but may be out of date",
             to.display()
         )));
     }
@@ -109,8 +109,8 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
         // This host may lack the memory, and the journal is still worth having. A restore judges again.
         Err(error) => {
             notices.warn(format_args!(
-                "{error}. As a result, this command cannot tell whether any cursor still needs transactions from the \
-                 archive. To be safe, copy archive.dir too"
+                "{error}. As a result, the copy may be missing archived transactions that registered readers still \
+                 need. To be safe, copy archive.dir too"
             ));
             return Ok(());
         }

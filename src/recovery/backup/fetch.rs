@@ -82,9 +82,9 @@ impl Source<'_> {
     fn record_acks(&self, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
             self.notices.warn(format_args!(
-                "a restore from this backup will also need the archive. Server {} did not list its cursors, so the \
-                 backup may be missing transactions that were acknowledged through a cursor while the backup was \
-                 running",
+                "a restore from this backup will also need the archive. Server {} did not report its registered \
+                 readers' positions, so the backup may be missing transactions that those readers acknowledged during \
+                 the backup",
                 self.server
             ));
             return Ok(());
@@ -111,8 +111,8 @@ pub fn explain(problem: &Incomplete) -> String {
     let why = match problem {
         Incomplete::Unsupported => "runs a release that does not support backups (upgrade that server)",
         Incomplete::Overtaken => {
-            "aborted the backup. Either another server needed a snapshot to catch up, or transactions expired before \
-             they could be sent (try again under less load, or from a host closer to the cluster)"
+            "aborted the backup. Either another server needed a snapshot to catch up, or the transfer was too slow \
+             (try again under less load, or from a host closer to the cluster)"
         }
         Incomplete::Query(QueryError::Overloaded(_)) => {
             "is busy serving another backup, writing a checkpoint, or helping another server catch up (try again)"

@@ -121,7 +121,7 @@ pub fn check_is_free(path: &Path, notices: Notices) -> Result<(), Error> {
         if entry.file_name().to_str().is_some_and(|name| name.starts_with(DRAFT_PREFIX) && name.ends_with(DRAFT_SUFFIX))
         {
             notices.warn(format_args!(
-                "{} is an unfinished backup; delete it, unless the command that writes it is still running",
+                "{} is an unfinished backup; if no backup is running, delete the file",
                 entry.path().display()
             ));
         }
@@ -160,7 +160,7 @@ fn create_draft(path: &Path) -> io::Result<File> {
             Err(cause) => return Err(cause),
         }
     }
-    Err(io::Error::other("other commands keep writing the same files; run one at a time"))
+    Err(io::Error::other("other commands keep writing the same files; run one command at a time"))
 }
 
 /// Waits for the lock of a file. Returns whether it still has this path then.

@@ -105,8 +105,8 @@ impl Pruning {
                 // The new order may have begun by accident, so one backup of an abandoned order stays beyond `keep`.
                 Kind::Abandoned if !has_kept_abandoned => {
                     notices.note(format_args!(
-                        "keeping {} as an extra backup. It is the last one from before the cluster started a new \
-                         transaction order, and you may need it if that was an accident",
+                        "keeping {} as an extra backup. It is the last backup from before the cluster's history was \
+                         reset. If the reset was a mistake, you may need this file",
                         old.display()
                     ));
                     has_kept_abandoned = true;
@@ -121,7 +121,7 @@ impl Pruning {
         assert!(!plan.deleted.iter().any(|path| plan.kept.contains(path)), "a backup that is kept is not deleted");
         if foreign > 0 {
             notices.note(format_args!(
-                "some backups are unreadable or belong to another cluster. Files left alone: {foreign}"
+                "--keep ignores backups that are unreadable or belong to another cluster (files left alone: {foreign})"
             ));
         }
         Ok(plan)

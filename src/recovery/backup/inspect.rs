@@ -40,7 +40,7 @@ impl fmt::Display for Flaw {
         match self {
             Self::Damaged(name) => write!(f, "{name} is damaged"),
             Self::Missing { instance, numbers } => {
-                write!(f, "numbers {numbers} are missing or damaged in instance {instance}")
+                write!(f, "order numbers {numbers} are missing or damaged in instance {instance}")
             }
             Self::Forked { instance, fork, files } => {
                 let files = list_of(files.iter().copied());
@@ -52,8 +52,8 @@ impl fmt::Display for Flaw {
             }
             Self::Spliced { instance, order } => write!(
                 f,
-                "the files mix two histories of instance {instance}: at order number {order}, the sequence numbers do \
-                 not continue from the earlier files"
+                "the files mix two histories of instance {instance}: at order number {order}, a participant's sequence \
+                 numbers do not continue from the earlier files"
             ),
             Self::Empty => f.write_str("no file contains an intact transaction"),
         }
