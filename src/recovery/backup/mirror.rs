@@ -199,7 +199,7 @@ pub(super) fn run(
             continue;
         }
         return match mirror.unread.take() {
-            Some(error) => Err(error.advise("The files that can be read were copied")),
+            Some(error) => Err(error.advise("All readable files were copied")),
             None => mirror.conclude(),
         };
     }
@@ -230,9 +230,9 @@ fn check_reaches_backup(dir: &Path, oldest: &Piece, notices: Notices) {
     let next = recovered.ledger().last_order().get() + 1;
     if header.instance == oldest.name.instance && next < oldest.first.order {
         notices.warn(format_args!(
-            "there is a gap between the backup {} and this copy of the archive: the copy is missing numbers {next} to \
-             {}. A restore from that backup cannot use the copy, so take a new backup. To avoid such gaps, back up \
-             more often or raise --size",
+            "there is a gap between the backup {} and this copy of the archive: the copy is missing order numbers \
+             {next} to {}. A restore from that backup cannot use the copy, so take a new backup. To avoid such gaps, \
+             back up more often or raise --size",
             path.display(),
             oldest.first.order - 1
         ));
@@ -343,8 +343,8 @@ impl Mirror<'_> {
             match list_of(held.keys().copied().filter(is_of_other_branch)).as_str() {
                 "" => format!("{flaw}. Move the files of the history that you do not want {destination}"),
                 own => format!(
-                    "instance {instance} was rolled back, so it has two histories: {fork}. The source has the second \
-                     history. To keep the source's history, move {own} {destination}"
+                    "instance {instance} was rolled back, so it has two histories: {fork}. The source archive has the \
+                     second history. To keep that history, move {own} {destination}"
                 ),
             }
         };

@@ -85,7 +85,7 @@ impl<'a> Install<'a> {
         let site = self.site;
         if self.intent == Intent::Install && file_state.servers() != site.servers() {
             return Err(misused(format!(
-                "the successor's file is for a cluster of {} servers, but this configuration has {}. Copy the new \
+                "the restored state is for a cluster of {} servers, but this configuration has {}. Copy the new \
                  configuration to this host first. If you are decommissioning the host, add --retire instead",
                 file_state.servers(),
                 site.servers()
@@ -148,7 +148,7 @@ impl<'a> Install<'a> {
         for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
             let id = server.id;
             self.site.notices.note(format_args!(
-                "the old server in {} is retired, because the successor runs server {id} elsewhere, at {}",
+                "the old server in {} is retired, because the restored cluster runs server {id} at {}",
                 server.holding.state_dir.display(),
                 self.site.config.server(id).host
             ));
@@ -183,15 +183,15 @@ impl<'a> Install<'a> {
         let inherited = InheritedArchives::of(archives, own, self.site.notices)?;
         if let Some(dispute) = inherited.dispute() {
             self.site.notices.warn(format_args!(
-                "{dispute}. The successor discards that history. If you want to keep it, copy its archive files \
+                "{dispute}. The restored cluster discards the second history. To keep a copy of it, save those files \
                  elsewhere"
             ));
         }
         if let Some(lack) = inherited.lack() {
             self.site.notices.warn(format_args!(
-                "{lack}. Unless another server of the successor has those transactions, copy their archive files into \
-                 archive.dir. You can find the files in the parent's archive, or in FILE.needed, a directory that \
-                 `ordain restore --out FILE` creates"
+                "{lack}. If no other restored server has those transactions, the readers will miss them. Copy the \
+                 missing files into archive.dir, from the original cluster's archive or from the directory FILE.needed \
+                 that `ordain restore --out FILE` created"
             ));
         }
         Ok(inherited)
@@ -200,8 +200,8 @@ impl<'a> Install<'a> {
     fn warn(&self, ledger: &Ledger, gives_first_state: bool) {
         if !self.site.key_ids().contains(&self.header.cluster) {
             self.site.notices.warn(format_args!(
-                "the successor's file was written with another cluster key, which is not in {}. Make sure that all \
-                 servers have the same key, or they will be unable to communicate",
+                "the restored state was written with a cluster key that is not in {}. Make sure that all servers have \
+                 the same key, or they will be unable to communicate",
                 self.site.config.key_path().display()
             ));
         }
@@ -302,7 +302,7 @@ impl<'a> Install<'a> {
         let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));
         if !names.is_empty() {
             self.site.notices.warn(format_args!(
-                "{} is missing the revocations of {}. The servers will still reject those keys. To bring the file up \
+                "{} does not list these keys as revoked: {}. The servers will still reject them. To bring the file up \
                  to date, copy the newest key file here, or repeat `ordain key revoke`",
                 config.key_path().display(),
                 names.join(", ")
@@ -366,9 +366,9 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
-            "the records from number {from} to {}, except those that a cursor still needs. To keep all the records, \
-             set ledger.profile, retain_entries, retain_parts and retain_data to the parent's values before the \
-             servers start",
+            "the records of transactions {from} to {}, except those that a registered reader still needs. To keep all \
+             the records, copy these settings from the original cluster before you start the servers: ledger.profile, \
+             retain_entries, retain_parts and retain_data",
             first.get() - 1
         )
     })

@@ -75,7 +75,7 @@ impl Restore<'_> {
         let standbys = standbys_among(self.sources)?;
         if self.is_drill && standbys.is_empty() {
             return Err(Error::usage(
-                "--drill applies only to a standby's directory, and none of the sources is one; omit --drill",
+                "none of the sources is a standby's directory, so --drill does not apply; omit --drill",
             ));
         }
         let mut locks = Vec::new();
@@ -85,7 +85,7 @@ impl Restore<'_> {
             if self.is_drill {
                 found.check_drill(&self.site.key_ids())?;
                 notices.note(format_args!(
-                    "this is a drill, so {dir} is left as it is, and its follower can keep running"
+                    "this is a drill, so {dir} is left as it is, and `ordain backup --follow` can keep running"
                 ));
             } else {
                 notices.note(format_args!(
@@ -129,9 +129,9 @@ impl Restore<'_> {
         }
         let instance = header.instance;
         Err(misused(format!(
-            "one of the sources is a successor's file, the output of an earlier restore. To finish that restore, \
-             install the file with `ordain install-successor`. If you want to use the file as a backup instead, and \
-             instance {instance} has ended, add --yes {instance}"
+            "one of the sources is the output file of an earlier restore. To finish that restore, install the file \
+             with `ordain install-successor`. If instance {instance} has stopped for good and you want to use the file \
+             as a backup, add --yes {instance}"
         )))
     }
 
@@ -221,7 +221,7 @@ impl Restore<'_> {
             format!("To finish that restore, go back to a configuration with {} servers", state.servers())
         };
         let other = format!("another restore was interrupted ({})", begun(instance, cut));
-        Err(misused(format!("{other}. {finish}. To discard it instead, add --yes {instance}")))
+        Err(misused(format!("{other}. {finish}. To discard that restore instead, add --yes {instance}")))
     }
 
     /// The cut that this command would give in an instance, if any: an install may have moved the sources away.
@@ -265,8 +265,9 @@ impl Restore<'_> {
         let mut beside = None;
         if !needed.is_empty() && file::is_standard(out) {
             notices.warn(format_args!(
-                "cursors need the archive files with order numbers {needed}, but those files cannot be sent through a \
-                 pipe. Before the servers start, copy the files into archive.dir on at least one server"
+                "archive files cannot be sent through a pipe, but registered readers still need transactions {needed} \
+                 from the archive. Before the servers start, copy those files into archive.dir on at least one server, \
+                 or the readers will miss those transactions"
             ));
         } else if !needed.is_empty() {
             // These come first: once the file exists, a repeat says that the restore is done.
@@ -276,8 +277,8 @@ impl Restore<'_> {
         let left = inherited.held().without(needed);
         if !left.is_empty() {
             notices.note(format_args!(
-                "numbers {left} remain only in the old archive, and no cursor needs them. To keep them on new hosts, \
-                 also copy the archive's files into archive.dir of at least one server"
+                "transactions {left} remain only in the old archive, because no registered reader needs them. To keep \
+                 them on the new hosts, copy the old archive's files into archive.dir on at least one server"
             ));
         }
         save(successor, header, out)?;
@@ -316,13 +317,12 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
     let out = out.display();
     Err(misused(match last_in_sources {
         Some(last) if last > cut => format!(
-            "{out} exists, and is OUT OF DATE: it ends at number {cut}, but the sources reach {last}. If no server \
-             has installed this file yet, never install it: delete the file, or choose another name for --out. If a \
-             server has already installed it, install it on the others too, because all servers must start from the \
-             same file"
+            "{out} exists, and is OUT OF DATE: it ends at number {cut}, but the sources reach {last}. If no server has \
+             installed this file yet, delete the file, or choose another name for --out. If a server has already \
+             installed it, install it on the others too, because all servers must start from the same file"
         ),
         _ => format!(
-            "{out} already exists, and is a complete successor's file: {}. If you are repeating the same restore, \
+            "{out} already exists, and holds a complete restored state: {}. If you are repeating the same restore, \
              there is nothing left to write, so continue with `ordain install-successor`. If you want a different \
              restore, delete the file and its copies first",
             begun(header.instance, file_state.ledger().ancestry().parent().unwrap_or_default())
@@ -338,7 +338,7 @@ pub fn begun(instance: Instance, cut: Cut) -> String {
 }
 
 fn save(successor: &Successor, header: &Header, file: &Path) -> Result<(), Error> {
-    let failed = |cause| Error::file("the successor's file", file, cause);
+    let failed = |cause| Error::file("the restore's output file", file, cause);
     let mut draft = Draft::new(file, header).map_err(failed)?;
     for rows in successor.rows() {
         draft.rows(rows).map_err(failed)?;

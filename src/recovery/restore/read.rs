@@ -74,8 +74,8 @@ pub(super) fn parent(
     }
     if state_paths.is_empty() {
         return Err(misused(
-            "an archive alone is not enough, because it does not contain the cursors or every participant's sequence \
-             number; also give a backup, even an old one",
+            "an archive alone is not enough, because it does not contain the readers' positions or every participant's \
+             sequence number. Add a backup as a source, even if it is old",
         ));
     }
     let (sources, directories) = journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;
@@ -172,7 +172,7 @@ pub fn journals_and_backups(
     notices: Notices,
 ) -> Result<(Sources, Directories), Error> {
     if paths.iter().filter(|path| file::is_standard(path)).count() > 1 {
-        return Err(Error::usage("standard input can be read only once; give - only once"));
+        return Err(Error::usage("standard input can be read only once; give `-` only once"));
     }
     let (files, dirs): (Vec<_>, Vec<_>) = paths.iter().partition(|path| file::is_file(path));
     // The directories are only inspected here. Their journals are replayed after the files are read.
@@ -190,11 +190,11 @@ pub fn journals_and_backups(
         let (header, recovered) = match file::read(path) {
             // Going on without it could lose more than the operator knows.
             Err(error) if paths.len() > 1 => {
-                return Err(error.advise("To restore from the other sources, omit this one"));
+                return Err(error.advise("To restore from the other sources, omit this source"));
             }
             read => read?,
         };
-        let what = if header.parent == Instance::NONE { "a backup" } else { "a successor's file" };
+        let what = if header.parent == Instance::NONE { "a backup" } else { "a restored state" };
         notices.note(format_args!("{}: {what}; {}", path.display(), extent(&recovered)));
         if only.is_none_or(|only| only == header.instance) {
             newest.add_file(path.clone(), header, recovered)?;

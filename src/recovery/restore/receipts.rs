@@ -75,8 +75,8 @@ impl Receipts {
         if failures.len() == elsewhere.len() {
             notices.note(format_args!(
                 "could not record this installation outside the state directory ({}). Continuing anyway. If you ever \
-                 lose the state directory, do not install the same successor's file on this server again. A second \
-                 installation is unsafe, and Ordain may be unable to detect it",
+                 lose the state directory, do not install the same file on this server again. A second installation is \
+                 unsafe, and Ordain may be unable to detect it",
                 failures.join("; ")
             ));
         }

@@ -45,13 +45,16 @@ impl InheritedArchives {
     /// Gives a directory the needed files that it lacks.
     pub(crate) fn copy_needed(&self, dir: &Path, transfer: Transfer) -> Result<(), Error> {
         self.write_unarchived(dir).map_err(|cause| {
-            Error::io(format!("writing to {} (transactions that cursors need)", dir.display()), cause)
+            Error::io(format!("writing to {} (transactions that registered readers still need)", dir.display()), cause)
         })?;
         self.sync_needed_in(dir).map_err(|cause| Error::io(format!("syncing {}", dir.display()), cause))?;
         let pieces = self.needed_in(dir);
         self.copy(&pieces, dir, transfer).map_err(|cause| {
             let bytes = size(bytes_of(&pieces));
-            Error::io(format!("copying {bytes} to {} (archive files that cursors need)", dir.display()), cause)
+            Error::io(
+                format!("copying {bytes} to {} (archive files that registered readers still need)", dir.display()),
+                cause,
+            )
         })
     }
 
@@ -121,8 +124,9 @@ impl InheritedArchives {
         self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
         if !left_out.is_empty() {
             notices.note(format_args!(
-                "numbers {left_out} are not copied to server {id}, but no cursor needs those transactions. Either \
-                 their files are damaged, or the server's archive is out of space (check archive.size and the disk)"
+                "transactions {left_out} are not copied to server {id}, because the files are damaged or the server's \
+                 archive is out of space (check archive.size and the disk). No registered reader needs those \
+                 transactions"
             ));
         }
         Ok(())
@@ -137,8 +141,8 @@ impl InheritedArchives {
             ));
         } else if needed_bytes > limit {
             notices.warn(format_args!(
-                "cursors need {} of archive files, which is more than archive.size. The archive of server {id} will \
-                 stay full until the cursors' readers catch up; raise archive.size",
+                "registered readers still need {} of archive files, which is more than archive.size. The archive of \
+                 server {id} will stay full until those readers catch up; raise archive.size",
                 size(needed_bytes)
             ));
         }

@@ -115,7 +115,10 @@ pub fn choose<F: Files>(
         clusters.push(other_orders);
     }
     if !clusters.is_empty() {
-        notices.note(format_args!("skipping the backups of other clusters or orders: {}", describe(&clusters)));
+        notices.note(format_args!(
+            "skipping the backups of other clusters or unrelated instances: {}",
+            describe(&clusters)
+        ));
     }
     if own.iter().all(|backup| !keys.contains(&backup.header.cluster)) {
         notices
@@ -192,9 +195,9 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
         if newest.lineage.anchors.iter().any(|anchor| anchor.contradicts(other.last)) {
             if is_written_later {
                 let why = format!(
-                    "the backups come from two different histories: {found}. The first backup has the later \
-                     transaction, but the second backup was written later, so it is unclear which history is current. \
-                     Name the file that you want"
+                    "the backups come from two different histories: {found}. It is unclear which history is current: \
+                     the first backup has the later transaction, but the second backup was written later. Name the \
+                     file that you want"
                 );
                 return Err(refused(why));
             }

@@ -22,9 +22,9 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
         ledger.backlogs().partition(|state| state.cursor.participant().is_none());
     for state in of_order.iter().filter(|state| state.drop_after.is_none_or(|time| time > AT_ONCE)) {
         notices.warn(format_args!(
-            "the successor keeps cursor {}, which covers the whole order. If nobody reads from that cursor, its \
-             backlog will fill up, and the successor will then refuse all transactions. If the cursor's standby or \
-             reader will not use the successor, run `{}` as soon as the servers start",
+            "the restored cluster keeps every transaction for the standby or reader that uses cursor {}. If that \
+             reader never connects, its backlog will fill up, and the cluster will refuse all transactions. If you no \
+             longer need the reader, run `{}` as soon as the servers start",
             state.cursor.name(),
             removal(state.cursor)
         ));
@@ -34,9 +34,9 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
     let mut filling = of_participants.iter().filter(is_filling);
     for state in filling.by_ref().take(NAMED_MAX) {
         notices.warn(format_args!(
-            "{} already uses {} of its quota of {}, so the successor may refuse transactions for that participant. \
-             Start the cursor's reader, whose acknowledgements free the quota. If the reader is gone for good, run \
-             `{}`",
+            "{} already uses {} of its quota of {}, so the restored cluster may refuse transactions for that \
+             participant. To free the quota, start the participant's reader and let it catch up. If the reader is gone \
+             for good, run `{}`",
             state.cursor,
             size(state.bytes),
             size(state.quota),
@@ -45,7 +45,10 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
     }
     let more = filling.count();
     if more > 0 {
-        notices.warn(format_args!("{more} other cursors are also near their quotas; see `ordain participant list`"));
+        notices.warn(format_args!(
+            "the backlogs of {more} other readers are also near their quotas; see `ordain \
+            participant list`"
+        ));
     }
 }
 

@@ -54,7 +54,7 @@ impl<F: Files> InheritedArchives<F> {
             archives.read(|copies| copies.history(&lineage_of(recovered)))?;
         if let Some(dir) = abandoned.iter().find_map(|name| archives.found_in(name)) {
             notices.warn(format_args!(
-                "the archive in {} has files of another history with earlier timestamps; those files are skipped",
+                "skipping some files of the archive in {}, because they belong to a different, older history",
                 dir.display()
             ));
         }
@@ -214,12 +214,13 @@ impl<F: Files> InheritedArchives<F> {
             return None;
         }
         let named = self.lacking.iter().take(NAMED_MAX);
-        let mut parts: Vec<_> =
-            named.map(|(participant, numbers)| format!("{numbers} of {}", CursorId::unnamed(*participant))).collect();
+        let mut parts: Vec<_> = named
+            .map(|(participant, numbers)| format!("numbers {numbers} of {}", CursorId::unnamed(*participant)))
+            .collect();
         if self.lacking.len() > NAMED_MAX {
-            parts.push(format!("some of {} more participants", self.lacking.len() - NAMED_MAX));
+            parts.push(format!("some transactions of {} more participants", self.lacking.len() - NAMED_MAX));
         }
-        Some(format!("cursors need archived transactions, but no archive here has numbers {}", parts.join("; ")))
+        Some(format!("registered readers still need transactions that no archive here has: {}", parts.join("; ")))
     }
 }
 

@@ -164,9 +164,9 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         if holding.has_vote_in(instance) {
             return Err(refused(format!(
-                "server {id} already has the state of the successor (instance {instance}). --retire is only for \
-                 servers of the old instance. To decommission this host, follow 'Replace a host' in the manual, and \
-                 then erase the old disks"
+                "server {id} already has the restored state (instance {instance}). --retire is only for servers of the \
+                 old instance. To decommission this host, follow 'Replace a host' in the manual, and then erase the \
+                 old disks"
             )));
         }
         // The parent's state may lie in another directory, and would then be taken for retired.
@@ -276,7 +276,7 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(HeedOwnFiles => let may_have_voted = false);
         if may_have_voted {
             return Some(format!(
-                "server {id} has been in instance {instance} before, but its saved state is missing, damaged or \
+                "server {id} was already a member of instance {instance}, but its saved state is missing, damaged or \
                  outdated"
             ));
         }
@@ -314,10 +314,10 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
-                "{sign}. Server {id} can safely get the state only from the other servers. If a majority of the \
+                "{sign}. To be safe, server {id} must get its state from the other servers. If a majority of the \
                  servers still has the state of instance {instance}, start those servers, and repeat this command. If \
-                 not, restore again from the newest surviving data of that instance or of its parent. If nothing newer \
-                 survives, use this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
+                 not, restore again from the newest surviving data of the restored or the original cluster. If nothing \
+                 newer survives, use this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
             )),
             Objection::Unknown(failure) => refused(format!(
                 "{failure}. That file is needed to check whether server {id} has installed instance {instance} \
@@ -332,7 +332,7 @@ impl<S: Storage> Evidence<'_, S> {
         for Running { at, instance, .. } in self.running.iter().filter(|server| server.instance != self.header.instance)
         {
             let runs = if *instance == self.header.parent {
-                "of the parent instance is running again"
+                "of the original cluster is running again"
             } else if self.confirmed.contains(instance) {
                 "of a discarded instance is running"
             } else {
@@ -340,7 +340,7 @@ impl<S: Storage> Evidence<'_, S> {
             };
             return Err(refused(format!(
                 "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since the restore, \
-                 restore again, because the successor does not have them"
+                 restore again, because the restored state does not include them"
             )));
         }
         Ok(())

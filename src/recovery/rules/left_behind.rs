@@ -83,20 +83,22 @@ impl LeftBehind {
             None => return Ok(()),
             Some(LaterJournal::Parent(dir)) => (
                 dir,
-                ". The parent instance has run since your sources were written. Restore again, and use the current \
+                ". The original cluster has run since your sources were written. Restore again, and use the current \
                  journals as the sources",
                 "with that journal as a source",
             ),
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
-                ". That journal belongs to another restore of the same instance, and the restored cluster has already \
-                 ordered transactions. Restore from the journals of that cluster, or restore without --lossless",
+                ". That journal belongs to a cluster that another restore created from the same instance, and that \
+                 cluster has already ordered transactions. Restore from the journals of that cluster, or restore \
+                 without --lossless",
                 "from that journal alone",
             ),
         };
         mutate!(HeedLaterJournal => return Ok(()));
         let newer = format!(
-            "the journal in {} goes beyond the cut, so it may have transactions that this restore would lose",
+            "the journal in {} continues past the restore point, so it may have transactions that this restore would \
+             lose",
             dir.display()
         );
         if is_lossless {

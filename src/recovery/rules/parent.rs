@@ -128,13 +128,13 @@ impl<F: Files> Parent<F> {
             let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
                 let why = format!(
-                    "{found}. The two instances have different histories even before --to. {advice}, add --yes {other}"
+                    "{found}. The two instances have different histories even before the restore point. {advice}, add \
+                     --yes {other}"
                 );
                 return Err(refused(why));
             }
             notices.warn(format_args!(
-                "{found}. With the current sources, this restore discards everything that the newer instance has \
-                 ordered"
+                "{found}. Otherwise, this restore discards everything that the newer instance has ordered"
             ));
         }
         Ok(())

@@ -228,7 +228,8 @@ fn check_cursor_needs<F: Files>(
         return Err(refused(format!("{lack}. {fix}, or restore without --lossless")));
     }
     notices.warn(format_args!(
-        "{lack}. {fix}. Otherwise those transactions are lost, unless a server in the restored cluster already has them"
+        "{lack}. {fix}. Otherwise the readers will miss those transactions, unless a server in the restored cluster \
+         already has them"
     ));
     Ok(())
 }
@@ -244,7 +245,7 @@ fn check_lost_branch<F: Files>(
     let is_archive_given = || inherited.overlooked_rival().is_none();
     if is_lossless || !is_archive_given() {
         let fix = "To keep the second history, restore from that archive and a backup of the same history. To discard \
-             that history instead, move its archive files elsewhere";
+            the second history instead, move its archive files elsewhere";
         return Err(refused(format!("{dispute}. {fix}")));
     }
     notices.warn(format_args!("{dispute}. This restore discards that history"));

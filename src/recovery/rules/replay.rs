@@ -88,7 +88,7 @@ pub(super) fn continue_to<F: Files>(
     let history = archives.read(|copies| copies.history(lineage))?;
     if !history.abandoned.is_empty() {
         let files = list_of(history.abandoned.iter().copied());
-        notices.warn(format_args!("the transactions in {files} were undone by a rollback, and are skipped"));
+        notices.warn(format_args!("skipping the transactions in {files}, because they were undone by a rollback"));
     }
     let mut stop = replay(archives, &history, recovered, to)?;
     let cut = recovered.ledger().last_order().get();
@@ -111,8 +111,8 @@ pub(super) fn continue_to<F: Files>(
             format!("--to {last}: the sources end at number {cut}; give a newer copy of the archive")
         }
         Outcome::Hole(last) => format!(
-            "the archive is missing numbers {next} to {last}, or they are damaged. Add another server's archive or a \
-             newer backup as a source, or restore with --to {cut}"
+            "the archive is missing transactions {next} to {last}, or they are damaged. Add another server's archive \
+             or a newer backup as a source, or restore with --to {cut}"
         ),
         Outcome::Differs => format!(
             "the archive and the other sources have different histories: they differ at or before number {next}. This \

@@ -194,9 +194,9 @@ impl Newest {
         }
         let Some(Loaded { path, recovered }) = self.furthest else {
             return Err(Error::no(
-                "there is nothing to read. Give a backup, a state directory or a journal.dir. You can also give an \
-                 aside-TIME subdirectory of either directory. If the journal is turned off, a server saves its state \
-                 only when it stops cleanly",
+                "there is nothing to read. Give a backup, a state directory or a journal directory (an aside-TIME \
+                 subdirectory also works). If the journal is turned off, a server saves its state only when it stops \
+                 cleanly",
             ));
         };
         Ok(Sources { recovered, newest: path, headers: self.headers })

@@ -74,15 +74,14 @@ pub(crate) fn lock(standby: &Standby<Directory>, notices: Notices) -> Result<Fil
     let dir = standby.folder.0.display();
     let Some(lock) = standby.folder.lock().map_err(|cause| Error::io(&dir, cause))? else {
         return Err(refused(format!(
-            "{dir} is in use by its follower (`ordain backup --follow {}`), or by another restore; stop that process \
-             first",
+            "{dir} is in use by `ordain backup --follow {}` or by another restore; stop that process first",
             standby.marker.cursor.name()
         )));
     };
     if let Some(earlier) = standby.marker.ended_by {
         notices.warn(format_args!(
             "{dir} was already restored, as instance {earlier}. If any server has installed that instance, install it \
-             on the other servers too, and do not install a second successor"
+             on the other servers too, and do not install the result of a second restore"
         ));
     }
     Ok(lock)
@@ -95,9 +94,9 @@ impl<F: Folder> Standby<F> {
             return given;
         };
         notices.warn(format_args!(
-            "{}: the restore ends at number {number}, and includes everything that the follower has acknowledged. You \
-             can use --to to include the later transactions in this directory. However, participants would then miss \
-             some older transactions, which the follower had not finished fetching",
+            "{}: the restore ends at number {number}, and includes everything that the standby has acknowledged. This \
+             directory also has later transactions. If you include them with --to, participants will miss some older \
+             transactions that the standby had not finished fetching",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -108,11 +107,14 @@ impl<F: Folder> Standby<F> {
         let dir = self.folder.path().display();
         let headers = headers(&self.folder).map_err(|cause| Error::io(&dir, cause))?;
         if headers.is_empty() {
-            return Err(refused(format!("--drill: {dir} has no intact backup; start its follower to create one")));
+            return Err(refused(format!(
+                "--drill: {dir} has no intact backup; run `ordain backup --follow` to create a \
+                backup"
+            )));
         }
         if headers.iter().any(|header| keys.contains(&header.cluster)) {
             return Err(misused(format!(
-                "--drill needs another cluster key. The backup in {dir} was written with the key that you have \
+                "--drill needs a different cluster key. The backup in {dir} was written with the key that you have \
                  configured, so clients could mistake the drill for the real cluster. Create a separate configuration \
                  with `ordain init`"
             )));
@@ -133,20 +135,21 @@ impl<F: Folder> Standby<F> {
         }
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
-                "{dir} is marked as ended, so its follower will no longer copy transactions. Start the follower again \
-                 anyway, so that it can warn you if the first site comes back"
+                "{dir} is marked as ended, so this standby will no longer copy transactions. Restart `ordain backup \
+                 --follow` anyway, so that it can warn you if the primary site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
-                "{dir} is read-only, so it cannot be marked as ended. Never start its follower again. Without that \
-                 mark, the follower would keep acknowledging transactions, which would let the first site keep \
-                 ordering alongside the restored cluster"
+                "{dir} is read-only, so it cannot be marked as ended. Never run `ordain backup --follow` on this \
+                 directory again. The standby would resume acknowledging transactions, which would let the primary \
+                 site keep ordering alongside the restored cluster"
             )),
             Err(cause) => {
                 let failed = Error::io(format_args!("nothing was restored: cannot mark {dir} as ended"), cause);
                 return Err(failed.advise(
                     "Do not delete anything in that directory. Free up space elsewhere on the same disk, and try \
-                     again. Alternatively, restore from a copy of the directory, and never start its follower again",
+                     again. Alternatively, restore from a copy of the directory, and never run `ordain backup \
+                     --follow` on the original again",
                 ));
             }
         }

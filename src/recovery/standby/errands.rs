@@ -224,7 +224,7 @@ impl Errands {
             Ok(lowest) => base.locate(lowest),
             Err(error) => {
                 return Err(NoBackup::NotNow(format!(
-                    "cannot read the transactions that the backup's cursors need: {error}"
+                    "cannot read the transactions that the backup's registered readers still need: {error}"
                 )));
             }
         }

@@ -270,7 +270,7 @@ impl Machine {
         }
         let reach = self.whole_reach(held).ok_or("files are damaged or missing")?;
         let is_complete = self.fallback.is_none() && self.has_needs(held);
-        if is_complete { Ok(reach) } else { Err("the transactions that cursors need are still being fetched") }
+        if is_complete { Ok(reach) } else { Err("transactions that registered readers need are still being fetched") }
     }
 
     /// Says whether the subscription must acknowledge its position, `order`, and counts that as done.
