@@ -30,12 +30,12 @@ impl fmt::Display for Occasion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::First => "the directory had no backup",
-            Self::Gap => "transactions after the last backup were missing",
+            Self::Gap => "the standby's copy had a gap after the last backup",
             Self::Damage => "a file was damaged",
             Self::Successor => "the first site was restored",
-            Self::Cursors => "the cursors have changed",
+            Self::Cursors => "the registered readers have changed",
             Self::Key => "the cluster key has changed",
-            Self::Space => "the files written since the last backup have grown large",
+            Self::Space => "the standby's transaction files have grown large",
             Self::Age => "the last backup was old",
         })
     }
@@ -110,8 +110,8 @@ impl fmt::Display for Event {
             ),
             Self::Unavailable(numbers) => write!(
                 f,
-                "the servers no longer have numbers {numbers}, so the standby cannot copy them. A restore from this \
-                 directory will be missing those transactions, which some cursors may still need"
+                "the servers no longer have transactions {numbers}, so the standby cannot copy them. A restore from \
+                 this directory will be missing those transactions, which some registered readers may still need"
             ),
             Self::Lag { reach, lag } => {
                 match reach {
@@ -144,14 +144,14 @@ pub enum Stop {
     )]
     TwoClusters { at: SocketAddr, running: Instance, successor: Instance },
     #[error(
-        "this directory holds instance {own}, but the servers run instance {running}, which is not a successor of \
-         {own}. Either this is another cluster's directory, or the first site has started a new order. \
+        "this directory holds instance {own}, but the servers run instance {running}, which was not restored from \
+         {own}. Either this is another cluster's directory, or the first site has started over with an empty history. \
          {KEEP_THE_COPY}"
     )]
     OtherInstance { own: Instance, running: Instance },
     #[error(
-        "the first site was restored as instance {running} from number {cut}, but this directory has later \
-         transactions, up to number {newest}. {KEEP_THE_COPY}"
+        "the first site was restored as instance {running} with the transactions up to number {cut}, but this \
+         directory also has later transactions, up to number {newest}. {KEEP_THE_COPY}"
     )]
     BeyondCut { running: Instance, cut: u64, newest: u64 },
     #[error(
@@ -166,9 +166,9 @@ pub enum Stop {
     )]
     ForeignCursor(String),
     #[error(
-        "cursor {name} is at number {acked}, but this directory only reaches number {newest}. If another follower uses \
-         the same cursor name, give each follower its own name. If the directory has lost files, remove the cursor \
-         with `ordain participant remove all --cursor {name}`"
+        "the standby's cursor {name} has acknowledged transactions up to number {acked}, but this directory ends at \
+         number {newest}. If another follower uses the same cursor name, give each follower its own name. If the \
+         directory has lost files, remove the cursor with `ordain participant remove all --cursor {name}`"
     )]
     CursorAhead { name: String, acked: u64, newest: u64 },
     #[error("this directory belongs to the cursor {0}; use --follow {0}, or choose another directory")]
@@ -184,9 +184,9 @@ pub enum Stop {
     )]
     OtherKey,
     #[error(
-        "the follower cannot see the first site, because the key file no longer has that site's cluster key. This \
-         directory was restored, so the follower's only job is to warn you if that site comes back. Configure a key \
-         file that has the old key. If all the old hosts are retired, stop the follower instead"
+        "the follower cannot see the first site, because the key file no longer has that site's cluster key. So the \
+         follower cannot warn you if that site comes back after the restore. If all the old hosts are retired, stop \
+         the follower. Otherwise, configure a key file that has the old key"
     )]
     CannotWatch,
     #[error("the standby cannot start: {0}")]
@@ -207,8 +207,9 @@ pub enum Stop {
     )]
     BackupTooLarge { size_bytes: u64, backup_max: u64 },
     #[error(
-        "--size {} is too small for two backups plus the transactions that cursors need (from number {needed_from} \
-         on). Raise --size, or remove the cursors that `ordain participant list` shows as far behind",
+        "--size {} is too small for two backups plus the transactions that registered readers still need (number \
+         {needed_from} and later). Raise --size, or remove the readers' cursors that `ordain participant list` shows \
+         as far behind",
         size(*.size_bytes)
     )]
     CursorsNeedMore { size_bytes: u64, needed_from: u64 },

@@ -123,8 +123,8 @@ impl JournalWatch {
             Change::Begun => stats.warn(
                 "no_room_to_save",
                 &format!(
-                    "the disk of {} has too little space to save this server's state, so a stop may count as a crash. \
-                     Free at least {} MiB there before you stop the server",
+                    "the disk that holds {} has too little space to save this server's state, so stopping the server \
+                     may have the same effect as a crash. Free at least {} MiB there before you stop the server",
                     self.dir.display(),
                     shortfall.div_ceil(1 << 20)
                 ),
@@ -198,8 +198,8 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 const NO_VOTE: &str = "This server does not vote any more, so ordering now depends on the other servers. This server \
      keeps serving clients as long as the others form a majority";
 const NO_VOTE_ALONE: &str = "This server does not vote any more. It is the only server, so ordering has stopped";
-const NO_HEIR: &str = "The disk still holds outdated state from this server's last stop, so this server could not help \
-                       to resume ordering after a cluster restart. Fix the disk, and then restart this server";
+const NO_HEIR: &str = "If the whole cluster restarts, this server will not be able to help resume ordering, because \
+                       the state on its disk is out of date. Fix the disk, and then restart this server";
 
 /// The log message of a bare majority of restarted servers (R-ONE-MORE).
 fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {
@@ -214,9 +214,9 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
         format!("Otherwise, ordering resumes without that server in {left} s (journal.patience)")
     });
     format!(
-        "ordering is waiting for {whom} as a precaution, because only a bare majority of the servers is back. One more \
-         server could reveal whether any of them restarted from an old copy of its journal. Start the missing server. \
-         {otherwise}"
+        "ordering is waiting for {whom} as a precaution, because only just enough servers are back to form a majority. \
+         If a server has restarted from an old copy of its journal, a missing server may be needed to detect that. \
+         Start the missing server. {otherwise}"
     )
 }
 

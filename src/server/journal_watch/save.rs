@@ -184,7 +184,7 @@ impl Keeper {
             }
             Saved::InPlace { mark, aside } => {
                 if let Some(aside) = aside {
-                    warn!("the journal in {dir} was not this server's latest, and was moved to {}", aside.display());
+                    warn!("the journal in {dir} was not the latest journal, so it was moved to {}", aside.display());
                 }
                 let ms = clock::monotonic().since(since).get() / 1_000_000;
                 info!("state saved in {dir}: instance {instance} up to number {last_order}, in {ms} ms");
@@ -278,4 +278,4 @@ impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
 
 const TAIL_LOST: &str = "The journal's last records are not synced. That is safe, because this server had not voted on \
     them yet";
-const NOT_SAVED: &str = "this server's state is not saved, so this stop counts as a crash";
+const NOT_SAVED: &str = "this shutdown is equivalent to a crash, because the server's state is not saved";

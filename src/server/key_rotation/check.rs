@@ -23,14 +23,14 @@ pub(super) enum ReloadError {
     )]
     Ended,
     #[error(
-        "the file would cut this server off from server {0}. Either that server's keys are more than one rotation step \
-         ahead of or behind the file, or they belong to another cluster. First reload every server with the previous \
-         step's key file (`ordain key` saves it with the suffix .previous). Then reload with the new file"
+        "the file would cut this server off from server {0}. Either a key rotation step was skipped, or that server \
+         has another cluster's keys. If a step was skipped, first reload every server with the previous step's key \
+         file (`ordain key` saves it with the suffix .previous). Then reload with the new file"
     )]
     CutsOff(u8),
     #[error(
-        "the file has another cluster's key, or key rotation steps were skipped; copy this cluster's key file here, \
-         and reload after each step"
+        "the file has another cluster's key, or key rotation steps were skipped. Copy this cluster's key file here. \
+         During a rotation, reload the keys after every step"
     )]
     Foreign,
 }
@@ -55,7 +55,7 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
     }
     // The guesses are used only if they add up to exactly the peer's revocations.
     let (effect, ring) = if peer.keys().any(|key| key == RingDigest::of(&guessed).current) {
-        ("this server now enforces them too", guessed)
+        ("this server now enforces those revocations too", guessed)
     } else {
         ("the revoked keys still work on this server", known)
     };

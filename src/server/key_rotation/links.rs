@@ -29,6 +29,6 @@ pub(super) fn watch(paths: impl Iterator<Item = PathBuf>) {
         }
     };
     if let Err(cause) = std::thread::Builder::new().name("links".to_owned()).spawn(watch) {
-        tracing::warn!("cannot watch for a replaced secret: {cause}; run `ordain key reload` after each change");
+        tracing::warn!("cannot watch mounted secrets for updates: {cause}. Run `ordain key reload` after each update");
     }
 }

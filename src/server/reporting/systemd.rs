@@ -163,14 +163,14 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
         }
         State::Member if order.archive_custody.get() != 0 => {
             format!(
-                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because cursors may \
-                 need its archive"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because registered \
+                 readers may need transactions from its archive"
             )
         }
         State::Member | State::Fenced => {
             format!(
-                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because others are \
-                 missing or behind"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because other \
+                 servers are unavailable or lagging"
             )
         }
         State::Draining => "stopping: finishing the requests in flight".to_owned(),
@@ -178,9 +178,9 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
             format!("recovered instance {instance} from disk; waiting for the other servers")
         }
         State::Learner => format!("catching up with instance {instance}; not accepting requests yet"),
-        State::Lost => format!("lost: instance {instance} can no longer order anything; see the log for what to do"),
+        State::Lost => format!("lost: instance {instance} has stopped ordering for good; see the log to recover"),
         State::NoQuorum if remembered != Instance::NONE => {
-            format!("orders nothing: waiting for a member of instance {remembered}")
+            format!("orders nothing: waiting for a server that runs instance {remembered}")
         }
         State::NoQuorum if awaited != 0 => {
             let ids = super::ids(awaited);

@@ -72,13 +72,13 @@ impl Marker {
         }
         if last != self.state_dir && last.join("instance").exists() {
             return Some(format!(
-                "it last ran with state_dir {}; if its systemd unit sets state_dir, pass the same --set option to this \
-                 command",
+                "the server last ran with state_dir {}. If its systemd unit sets state_dir, pass the same --set option \
+                 to this command",
                 last.display()
             ));
         }
-        let mount = "its state directory is not the one that it used before. If the old directory's disk is just not \
-             mounted, mount it, and run this command again";
+        let mount = "the server used a different state directory before. If that directory's disk is not mounted, \
+             mount it and run this command again";
         (self.objection() == Some(Finding::StateMissing)).then(|| mount.to_owned())
     }
 

@@ -312,7 +312,7 @@ impl fmt::Display for Assembly {
         writeln!(
             f,
             "{:<8} {:<11} {:<4} {:<8} {:<13} {:<36} socket",
-            "role", "thread", "cpu", "priority", "waiting", "rings (slots)"
+            "role", "thread", "cpu", "priority", "waiting", "outgoing queues (slots)"
         )?;
         let mut write_row = |role: &str, thread: &str, placed: &Placement, waiting: &str, rings: &str, socket: &str| {
             let cpu = placed.processor();
@@ -441,8 +441,8 @@ fn rows(plan: &Plan<'_>, peer: &[Socket], clients: &[Vec<Socket>], stamped: bool
     for (thread, worker) in plan.map.cores().enumerate() {
         for role in &worker.roles {
             let (rings, socket) = match role {
-                Part::Order => (format!("to each ingress {depth}, to the log {EVENTS}"), about(peer)),
-                _ => (format!("to order {depth}"), clients.next().map(about).unwrap_or_default()),
+                Part::Order => (format!("{depth} per ingress, {EVENTS} for logging"), about(peer)),
+                _ => (format!("{depth} to the `order` role"), clients.next().map(about).unwrap_or_default()),
             };
             rows.push(Row { role: *role, thread, rings, socket });
         }

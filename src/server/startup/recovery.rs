@@ -123,8 +123,8 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let what = objection.what();
     let fix = objection.fix();
     let outlook = match plan.config.servers().len() {
-        1 => "The server will not start a new order",
-        _ => "The server can join a running cluster, but will not start a new order",
+        1 => "The server will not start a new order from number 1",
+        _ => "The server can join a running cluster, but will not start a new order from number 1",
     };
     format!("{}: this server found {what}. {outlook}. What to do: {fix}", dir.display())
 }
@@ -146,10 +146,10 @@ fn refusal(problem: &JournalError) -> StartError {
     let fix = finding(problem).map_or("", Finding::fix);
     let text = match problem {
         JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
-            "{problem}. Continuing from this state could assign an order number twice, and no other server has a copy \
-             of the order. To fix this, {fix}. If that is not possible, either continue from the surviving data (see \
-             `ordain restore --help`), or start a new order with `ordain new-instance`. That command does not delete \
-             the journal's files"
+            "{problem}. The server will not start, because it could assign an order number twice, and no other server \
+             has a copy of the data. To fix this, {fix}. If that is not possible, restore the surviving data (see \
+             `ordain restore --help`). Alternatively, start over with `ordain new-instance`, which does not delete the \
+             journal's files"
         ),
         JournalError::OtherInstance { .. } => {
             format!("{problem}: {fix}. To discard this journal instead, move its `segments` directory elsewhere")
@@ -308,7 +308,7 @@ impl<'a> Recovery<'a> {
             let loss = if cut.is_lossless {
                 "nothing was lost"
             } else {
-                "any later transactions of the old instance are lost"
+                "any later transactions of the original cluster are lost"
             };
             info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
         }
@@ -366,7 +366,10 @@ impl<'a> Recovery<'a> {
         }
         text += match self.plan.config.servers().len() {
             1 => ". This server cannot resume ordering without its saved state",
-            _ => ". This server is starting without its saved state, and will rejoin if its peers still have the order",
+            _ => {
+                ". This server is starting without its saved state, and will rejoin if the other servers still have \
+                 the cluster's state"
+            }
         };
         if let Some(finding) = finding(problem) {
             text += &format!(". If this server's latest journal can still be recovered, {}", finding.fix());

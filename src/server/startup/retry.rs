@@ -95,7 +95,7 @@ fn retry_of(error: &StartError) -> Option<Retry> {
             what: format!("udp {address} is in use, perhaps by a server that has just stopped"),
         }),
         StartError::Socket(SocketError::NotHere { .. }) | StartError::Address { .. } if is_managed() => {
-            Some(network(NETWORK_TIMEOUT, format!("the network may not be up yet. Last error: {error}")))
+            Some(network(NETWORK_TIMEOUT, format!("the network may still be starting. Last error: {error}")))
         }
         StartError::Elsewhere { is_name: true, is_anothers, .. } => {
             let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
@@ -103,7 +103,7 @@ fn retry_of(error: &StartError) -> Option<Retry> {
         }
         StartError::Elsewhere { is_anothers, .. } if is_managed() => {
             let timeout = if *is_anothers { ANOTHERS_ADDRESS_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("the network may not be up yet. Last error: {error}")))
+            Some(network(timeout, format!("the network may still be starting. Last error: {error}")))
         }
         _ => None,
     }

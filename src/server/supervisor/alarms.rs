@@ -264,8 +264,8 @@ impl Alarms {
             (Change::Begun, Some(text)) => stats.warn(
                 "backlog",
                 &format!(
-                    "{text}. While a participant's backlog is full, its new transactions are refused. To remove an \
-                     abandoned cursor, run `ordain participant remove`"
+                    "{text}. While a participant's backlog is full, its new transactions are refused. If a reader is \
+                     gone for good, remove its cursor with `ordain participant remove`"
                 ),
             ),
             (Change::Over(after), _) => {
@@ -323,9 +323,9 @@ impl Alarms {
             Change::Begun => info!("server {} {AWAITS_SYNC}", self.id),
             Change::Over(after) if is(SyncWait::EndedUnsynchronised) => {
                 let text = format!(
-                    "this host's clock may not be synchronized, but cluster time started after a wait of {} s. Check \
-                     the host's time service. If the host has no time service, set clock.sync_wait = 0s to skip the \
-                     wait",
+                    "this host's clock may not be synchronized, but the server stopped waiting for it after {} s. \
+                     Check the host's time service. If the host has no time service, set clock.sync_wait = 0s to skip \
+                     the wait",
                     seconds(after)
                 );
                 stats.warn("clock_not_synchronised", &text);
@@ -390,9 +390,9 @@ impl Alarms {
         match self.unchecked.update(has_quorum.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "a late retry can create a duplicate if the original transaction is no longer retained. \
-                    Retry tokens would prevent this, but they are not checked while any server runs an older version \
-                    or has not been heard from yet. Upgrade or start that server";
+                let text = "retry tokens are not being checked, so a late retry can create a duplicate transaction. At \
+                    least one server runs an older version or has not been heard from yet. Upgrade or start that \
+                    server";
                 stats.warn("retries_unchecked", text);
             }
             Change::Over(after) => {
@@ -608,9 +608,9 @@ fn awaiting_message(ids: &[String]) -> String {
 /// The periodic log message of a server that hears no member of the instance it belongs to.
 fn remembering_message(instance: Instance) -> String {
     format!(
-        "waiting to rejoin the cluster: no member of instance {instance} is reachable. Start the other servers. If a \
-         majority crashed without a journal, the instance cannot continue. In that case, start a majority of the \
-         servers, and this log will explain how to create a new instance"
+        "waiting to rejoin the cluster: no member of instance {instance} is reachable. Start the other servers. If \
+         most servers crashed without a journal, the cluster's state is lost, and this log will explain what to do \
+         once a majority is running"
     )
 }
 
@@ -691,9 +691,8 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
     let (plural, verb) = if silent.len() > 1 { ("s", "are") } else { ("", "is") };
     format!(
         "server {id} orders nothing and refuses all requests: server{plural} {} {verb} unreachable, and {} of \
-         {servers} servers are needed for a quorum. If the other servers are still running, repair the network, and \
-         ordering will resume automatically. If they have crashed, start them again. If too many crashed and the order \
-         is lost, their logs explain how to recover. Keep this server running in the meantime",
+         {servers} servers are needed for a quorum. Keep this server running. If the other servers are up, repair the \
+         network. If they have crashed, start them again, and check their logs for any further steps",
         names.join(", "),
         majority_of(servers)
     )
@@ -721,8 +720,8 @@ fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) ->
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
         "retention covers only {} s, but should cover at least {} s (twice a client's default timeout). A retry that \
-         arrives after the retention period {verb} refused with window_exceeded. Worse, a late retry without a retry \
-         token may cause its transaction to be ordered twice. Raise {settings} on all servers",
+         arrives later {verb} refused with window_exceeded. Without a retry token, it may be ordered twice instead. \
+         Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )
@@ -741,7 +740,7 @@ fn shares(metrics: &RoleMetrics) -> Vec<Share> {
 
 /// The log message for a burst of refusals. `shares` lists the principals that send the most requests.
 fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> String {
-    let words: Vec<String> = more.iter().map(|(why, count)| format!("{} {count}", why.name())).collect();
+    let words: Vec<String> = more.iter().map(|(why, count)| format!("{count} with `{}`", why.name())).collect();
     let most = more.iter().max_by_key(|(_, count)| *count).map(|(why, _)| *why);
     let mut text = format!("refused {all} requests within one second ({}): {}", words.join(", "), most.map_or("", fix));
     if most == Some(Refusal::Overloaded) && !shares.is_empty() {
@@ -776,9 +775,9 @@ const fn fix(why: Refusal) -> &'static str {
         }
         Refusal::Version => "clients use an incompatible version; use the client library from this release",
         Refusal::WindowExceeded => {
-            "requests arrived too late for the server to tell whether they are duplicates. Look for a slow network, or \
-             for clients with too many requests in flight. To allow later retries, raise ledger.retain_entries or \
-             archive.size. After a restore, these requests may also be retries of transactions that the restore lost"
+            "requests arrived too late for the server to tell whether they are duplicates. If the cluster was just \
+             restored, they may be retries of lost transactions. Otherwise, look for a slow network or for clients \
+             with too many requests in flight. To allow later retries, raise ledger.retain_entries or archive.size"
         }
         Refusal::SessionUnknown => {
             "clients used sessions that had expired (ledger.session_ttl); these clients will \
@@ -832,7 +831,7 @@ mod tests {
         assert!(text.contains("servers 2, 3 are unreachable") && text.contains("2 of 3 servers are needed"), "{text}");
         let shares = [Share { principal: "billing-7".to_owned(), under_way: 90, part: 12 }];
         let text = refused_message(700, &[(Refusal::Overloaded, 600), (Refusal::Malformed, 100)], &shares);
-        assert!(text.contains("overloaded 600, malformed 100") && text.contains("spread them"), "{text}");
+        assert!(text.contains("600 with `overloaded`, 100 with `malformed`") && text.contains("spread them"), "{text}");
         assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, share 12)"), "{text}");
         let text = refused_message(700, &[(Refusal::SessionsFull, 700)], &[]);
         let limits = "ledger.sessions_per_key (the limit per principal) or ledger.sessions (the total limit)";
