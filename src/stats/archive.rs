@@ -57,8 +57,8 @@ impl Stall {
                 format!("no archive is keeping up, so senders get `overloaded` errors for up to {limit_s} s")
             }
             Self::GivenUp => format!(
-                "the archives will have a gap. All of them fell behind, and the cluster stopped waiting for them after \
-                 {limit_s} s. Transactions are accepted again"
+                "the archives will have a gap, because they all fell behind. The cluster stopped waiting for them \
+                 after {limit_s} s, and is accepting transactions again"
             ),
         };
         format!("{what}. Check the disk that holds archive.dir on each server")
@@ -187,28 +187,30 @@ impl Archive {
     /// What follows "the archive of server 1", if an operator should act.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        const FIX: &str = "find the oldest cursor with `ordain participant list`. To free the space, let that \
-            cursor's reader catch up, or remove the cursor. Alternatively, raise archive.size and make sure that the \
-            disk has the space";
+        const FIX: &str = "find the slowest reader with `ordain participant list`, and let it catch up or remove its \
+            cursor. Alternatively, raise archive.size if the disk has enough space";
         let needed = size(self.needed_bytes);
         let limit = size(self.limit_bytes);
         Some(match self.concern()? {
             Concern::LacksNeeded => {
-                "is missing transactions that a cursor needs, and no other archive has them. If archiving is turned \
-                 off, turn it on again. Otherwise, copy the missing files into archive.dir. If those files are lost, \
-                 remove the cursor, which is named in the server's log"
+                "is missing transactions that a registered reader needs, and no other archive has them. If archiving \
+                 is turned off, turn it on again. Otherwise, copy the missing files into archive.dir. If those files \
+                 are lost, remove the reader's cursor, which is named in the server's log"
                     .to_owned()
             }
             Concern::Failed => "has failed: see the server's log for the error".to_owned(),
             Concern::DiskFull => "is full, and has stopped storing transactions: free up space on its disk".to_owned(),
             Concern::FullForCursors => {
                 format!(
-                    "is full, and has stopped storing transactions. It cannot delete {needed} of transactions that \
-                     cursors still need: {FIX}"
+                    "is full, and has stopped storing transactions. It must keep {needed} that registered readers \
+                     still need: {FIX}"
                 )
             }
             Concern::HalfFullForCursors => {
-                format!("is more than half full with transactions that cursors still need ({needed} of {limit}): {FIX}")
+                format!(
+                    "is more than half full of transactions that registered readers still need ({needed} of \
+                     {limit}): {FIX}"
+                )
             }
             Concern::Unreadable => format!(
                 "cannot read {} of its files: see the server's log for \

@@ -273,13 +273,13 @@ impl Lag {
     pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
         let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
-        let more = if near.next().is_some() { " (others are near their quotas too)" } else { "" };
+        let more = if near.next().is_some() { " (other backlogs are near their quotas too)" } else { "" };
         if lag.archived {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
             return Some(format!(
                 "{cursor} {state}, because most servers' archives cannot store any more transactions. It has \
-                 {transactions} unacknowledged transactions{more}. Check whether the archives are full or have \
-                 failed, or let the cursor's reader catch up"
+                 {transactions} unacknowledged transactions{more}. Check whether the archives are full or have failed, \
+                 or let the reader catch up"
             ));
         }
 
@@ -305,8 +305,8 @@ impl Lag {
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
         "{server} is not serving clients, because it needs {} more memory. Free that much memory on its host, and the \
-         server will resume automatically. The extra memory is needed either to copy another server's state, or \
-         because the cluster's limits are higher than this server's settings",
+         server will resume automatically. Either the server is copying another server's state, or the cluster's \
+         limits are higher than this server's settings",
         size(bytes)
     )
 }

@@ -113,7 +113,7 @@ pub struct Header {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrontError {
     /// It does not begin as a stats file does.
-    #[error("not a stats file of `ordain serve`")]
+    #[error("not a stats file written by `ordain serve`")]
     Foreign,
     /// Another layout.
     #[error("the file has layout version {found}; this program reads version {LAYOUT_VERSION}")]
@@ -206,7 +206,7 @@ impl Front {
         }
         let wants = word_at(head, offset::FILE_LEN);
         if wants > FILE_MAX {
-            return Err(FrontError::Damaged("it claims to be longer than any stats file"));
+            return Err(FrontError::Damaged("its header gives an impossibly large file size"));
         }
         if has > wants {
             return Err(FrontError::Damaged("it has extra bytes at the end"));
@@ -218,7 +218,7 @@ impl Front {
             .checked_add(word_at(head, offset::LABELS_LEN))
             .and_then(|sum| sum.checked_add(HEADER_LEN as u64));
         let len = lens.filter(|len| *len <= wants).and_then(|len| usize::try_from(len).ok());
-        len.ok_or(FrontError::Damaged("its directory and labels extend past the end of the file"))
+        len.ok_or(FrontError::Damaged("its metric index and labels extend past the end of the file"))
     }
 
     /// Decodes a front. `bytes` must have the length that [`Front::len`] returns.
@@ -245,9 +245,9 @@ impl Front {
         let (directory, labels) = bytes
             .get(HEADER_LEN..)
             .and_then(|rest| rest.split_at_checked(header.directory_len))
-            .ok_or(FrontError::Damaged("its directory extends past the header"))?;
+            .ok_or(FrontError::Damaged("its metric index extends past the header"))?;
         let directory: Directory =
-            serde_json::from_slice(directory).map_err(|_| FrontError::Damaged("its directory cannot be read"))?;
+            serde_json::from_slice(directory).map_err(|_| FrontError::Damaged("its metric index cannot be read"))?;
         let labels = serde_json::from_slice(labels).map_err(|_| FrontError::Damaged("its labels cannot be read"))?;
         let front = Self { header, directory, labels };
         if front.fits() { Ok(front) } else { Err(FrontError::Damaged("a metric lies past the end of the file")) }

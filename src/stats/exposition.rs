@@ -283,7 +283,7 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
     let instance = order("instance").map_or_else(String::new, |instance| format!("{instance:016x}"));
     page.gauge(
         "ordain_info",
-        "Always 1. The labels identify the program and the cluster's instance (order_instance).",
+        "Always 1. The labels give the program's version and the cluster's instance id (order_instance).",
         // Prometheus renames `instance`, which is its own label for a target, to `exported_instance`.
         &format!(",version=\"{}\",instance=\"{instance}\",order_instance=\"{instance}\"", word("version")),
         1.0,
@@ -302,9 +302,9 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
     }
     for share in snapshot.block("order").into_iter().flat_map(ReadBlock::shares) {
         let label = format!(",principal=\"{}\"", share.principal);
-        let help = "Requests in flight, for each of the busiest principals.";
+        let help = "Requests in flight for this principal (client identity). Only the busiest are reported.";
         page.gauge("ordain_principal_under_way", help, &label, real(share.under_way));
-        let help = "The busiest principals' shares of the flow control window, in requests.";
+        let help = "This principal's share of the flow control window, in requests.";
         page.gauge("ordain_principal_window", help, &label, real(share.part));
     }
 }
@@ -404,8 +404,8 @@ fn add_in_touch(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
     let has_outage = snapshot.block("order").and_then(|order| order.value("outage")).is_some_and(|cause| cause != 0);
     let orders =
         is_member && !has_outage && servers_in_touch >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
-    let help =
-        "1 while this server accepts requests: it is a member, a majority can vote, and no epoch change is overdue.";
+    let help = "1 while this server accepts requests: it is a member, a majority can vote, and no membership change is \
+                overdue.";
     page.gauge("ordain_orders", help, "", f64::from(u8::from(orders)));
 }
 

@@ -287,7 +287,7 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "it either blocked a transaction or could not hear any peer"
+            "it held up a transaction, or could not hear its peers,"
         };
         format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })
@@ -316,8 +316,8 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
     });
     format!(
         "server {server} is excluded as slow: {}{times}. From epoch {epoch}, ordering does not wait for it, and its \
-         clients use the other servers. The server still votes, and will be readmitted automatically once it is fast \
-         enough",
+         clients use the other servers. The server still counts toward the majority, and will be readmitted \
+         automatically once it is fast enough",
         cause.words()
     )
 }
@@ -328,17 +328,17 @@ fn lost_message(instance: Instance, journal_dir: &Path) -> String {
          On every server, check that journal.dir is correct and its disk is mounted. This server looked for its state \
          in {}. (2) If a server's log says that it could not read its journal or saved state, fix the cause and \
          restart that server. (3) If that does not help, run `ordain backup FILE --server N` for any server that has \
-         kept its state. Then run `ordain restore` to continue the order from that backup or from a journal. To start \
-         again from order number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N --yes \
-         {instance}` for each server, and start the servers again",
+         kept its state. Then run `ordain restore` with that backup or with a journal. (4) If you would rather start \
+         again from order number 1, stop all servers, run `ordain new-instance --config FILE --id N --yes {instance}` \
+         for each server, and start the servers again",
         journal_dir.display()
     )
 }
 
 fn superseded_message(journal_dir: &Path) -> String {
     format!(
-        "the journal in {} is outdated: the other servers remember a later run of this server, which the journal does \
-         not record. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
+        "the journal in {} is outdated: it has no record of this server's most recent run, which the other servers \
+         saw. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
         journal_dir.display(),
         Finding::JournalOutdated.fix()
     )
@@ -346,9 +346,9 @@ fn superseded_message(journal_dir: &Path) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "a bare majority of the servers is resuming ordering, after waiting {} s for one more server. The wait ended \
-         because journal.patience expired, or because no other server has any saved state. Resuming is safe unless one \
-         of the running servers had its journal restored from a backup",
+        "ordering is resuming with a bare majority of the servers, after waiting {} s for one more. Either \
+         journal.patience expired, or the remaining servers have no saved state. Resuming is safe unless one of the \
+         running servers had its journal restored from a backup",
         seconds(waited)
     )
 }
@@ -356,10 +356,10 @@ fn trusts_message(waited: Span) -> String {
 /// The log message for a server whose peers run a different instance.
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
-        "this server belongs to instance {remembered}, but the other servers belong to {living}, so this server cannot \
-         join them. If those servers are a different cluster with the same key, correct the addresses in the \
+        "this server cannot join the other servers: it belongs to instance {remembered}, and they belong to instance \
+         {living}. If those servers are a different cluster with the same key, correct the addresses in the \
          configuration. If the cluster was restored without this server, stop this server and run `ordain \
-         install-successor` with the file that `ordain restore` wrote. Otherwise, discard this server's instance: stop \
+         install-successor` with the file that `ordain restore` wrote. Otherwise, discard this server's state: stop \
          the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, and start it again"
     )
 }
@@ -369,8 +369,8 @@ fn not_named_message(server: ServerId, incarnation: Incarnation, is_second: bool
     if is_second {
         format!(
             "a second process ({incarnation}) claims to be server {server}. The first process is still running, so the \
-             new one is not allowed to join. Look for another host with the id {server}, or with a copy of this \
-             cluster's configuration and key"
+             new one is not allowed to join. Check whether another host was started as server {server}, or has a copy \
+             of this cluster's configuration and key"
         )
     } else {
         format!(
@@ -403,11 +403,11 @@ fn differ_message(
         Apart::Always => "use the same configuration file on all servers",
         Apart::Forming => {
             "use the same configuration file on all servers to form a new cluster. Once the cluster is running, you \
-             can change that setting one server at a time"
+             can change the setting one server at a time"
         }
         Apart::Older => {
-            "use the same configuration file until every server runs this version. After that, you can change that \
-             setting one server at a time"
+            "use the same configuration file on all servers until they all run this version of Ordain. You can then \
+             change the setting one server at a time"
         }
     };
     format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {fix}")
@@ -420,8 +420,8 @@ fn in_force_message(limit: usize, value: u64) -> String {
 
 fn forgotten_message(count: u64) -> String {
     format!(
-        "{count} idle participants were forgotten because ledger.participant_ttl expired. Their sequence numbers will \
-         restart at 1"
+        "{count} idle participants were forgotten because they were unused for longer than ledger.participant_ttl. \
+         Their sequence numbers will restart at 1"
     )
 }
 
@@ -434,9 +434,9 @@ fn too_old_message(server: ServerId) -> String {
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its --drop-after rule: the cursor did not advance while its backlog or the archives \
-         were full. The program that uses this cursor may miss transactions, and must add the cursor again. `ordain \
-         participant list` shows the remaining cursors"
+        "{last} was dropped by its --drop-after rule: its reader made no progress while its backlog or the archives \
+         were full. The reader may miss transactions, and must register again. `ordain participant list` shows the \
+         readers that are still registered"
     )
 }
 
@@ -475,8 +475,8 @@ fn kept_out_message(by: ServerId) -> String {
 
 fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
     format!(
-        "this server is far behind: {}. To catch up, it copies the order from server {source}, and keeps its current \
-         state until the copy is complete",
+        "this server is far behind: {}. This server keeps its current state while it copies the order from server \
+         {source}",
         reason_message(why)
     )
 }
@@ -489,7 +489,8 @@ fn reason_message(why: SnapshotReason) -> String {
         }
         SnapshotReason::Gone { stream, frame } => {
             format!(
-                "it missed transactions that the other servers can no longer resend (frame {frame} of stream {stream})"
+                "it missed transactions that can no longer be resent (message {frame} from server {})",
+                stream.server
             )
         }
         SnapshotReason::Outrun { epoch } => {
@@ -498,9 +499,9 @@ fn reason_message(why: SnapshotReason) -> String {
             )
         }
         SnapshotReason::NoRoom { epoch } => {
-            format!("the messages that it needs to catch up to epoch {epoch} do not fit into its buffer")
+            format!("its buffer is too small for the messages that would bring it up to epoch {epoch}")
         }
-        SnapshotReason::Overtaken => "the snapshot that it copied was out of date before it could be used".to_owned(),
+        SnapshotReason::Overtaken => "the copied snapshot was out of date before it could be used".to_owned(),
         SnapshotReason::Unanswered => "the server that was sending it a snapshot stopped responding".to_owned(),
         SnapshotReason::Refused => "the snapshot that it copied is inconsistent".to_owned(),
         SnapshotReason::Restored { witness: None } => {
@@ -511,12 +512,12 @@ fn reason_message(why: SnapshotReason) -> String {
              machine must have been restored from a snapshot or cloned"
         ),
         SnapshotReason::SetBack { witness } => format!(
-            "its journal is outdated: server {witness} saw this server acknowledge entries that are missing from the \
+            "its journal is outdated: server {witness} saw this server acknowledge data that is missing from the \
              journal. If this server cannot rejoin, {}",
             Finding::JournalOutdated.fix()
         ),
         SnapshotReason::Unused => {
-            "its instance has too few servers left to continue. Nothing is lost, because that instance never ordered a \
+            "its cluster has too few servers left to continue. Nothing is lost, because that cluster never ordered a \
              transaction"
                 .to_owned()
         }
@@ -532,7 +533,7 @@ fn reason_message(why: SnapshotReason) -> String {
 fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, String) {
     if bytes >= configured {
         let text = format!(
-            "the path to server {server} carries datagrams of {configured} bytes again, so the MTU problem is over"
+            "the path to server {server} carries datagrams of {configured} bytes again, so the MTU problem is resolved"
         );
         return (Level::Info, text);
     }
@@ -554,24 +555,23 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance}, so it refuses to form a new instance with this server. If you \
-         have just restored the cluster, either you missed a server or you installed files from different restores. \
-         Run `ordain install-successor` with the same file on every server. If instance {instance} is lost and you \
-         want to start over, stop server {server}, run `ordain new-instance --config FILE --id {server} --yes \
-         {instance}`, and start that server again"
+        "server {server} refuses to form a new cluster with this server, because server {server} belongs to \
+         instance {instance}. If you have just restored the cluster, run `ordain install-successor` with the same file \
+         on every server: a server was missed, or the files came from different restores. If instance {instance} is \
+         lost and you want to start over, stop server {server}, run `ordain new-instance --config FILE --id {server} \
+         --yes {instance}`, and start that server again"
     )
 }
 
 fn anew_message(instance: Instance, standing: Incarnation) -> String {
     format!(
         "this server restarted and remembers nothing of instance {instance}, although its previous process \
-         ({standing}) was a member. To catch up, it copies the order from the other servers. It will answer requests \
-         once the copy is complete"
+         ({standing}) was a member. This server cannot answer requests while it copies the order from the other servers"
     )
 }
 
 fn defect_message(server: ServerId) -> String {
-    format!("server {server} sent a message that violates the protocol; it was ignored. Check that server's log")
+    format!("ignored a message from server {server} that violates the protocol; check that server's log")
 }
 
 #[cfg(test)]

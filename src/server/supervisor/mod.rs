@@ -286,7 +286,7 @@ impl Progress {
             Ok(true) => {
                 if self.logged_unsaved {
                     self.logged_unsaved = false;
-                    info!("the instance file has been written, so this server now accepts requests");
+                    info!("the `instance` file in state_dir has been written, so this server now accepts requests");
                 }
                 if !self.is_ready && member == 1 && server.knows_time() {
                     self.is_ready = true;
@@ -299,8 +299,8 @@ impl Progress {
                 if !self.logged_unsaved {
                     self.logged_unsaved = true;
                     error!(
-                        "this server accepts no requests until it has written the instance file, and retries every \
-                         second. The write failed: {cause}"
+                        "this server accepts no requests, because it cannot write the `instance` file in state_dir. It \
+                         retries the write every second. The error was: {cause}"
                     );
                 }
                 server.figures.note("instance_file", &cause.to_string());
@@ -326,12 +326,10 @@ const ALL_STOP_UNSAVED: &str = "all servers are stopping, and this server's stat
     `ordain status`";
 /// Logged when a server ends although the order needs it, if its state is on disk and if it is not.
 const LEFT_WHILE_NEEDED: &str = "this server is stopping while the cluster may still need it, so ordering may pause \
-    until the server is back. Too few other servers are known to be up to date. This server's state is on disk. Start \
-    this server again, and check `ordain status`";
-const AT_STAKE: &str = "this server is stopping while the cluster may still need it, and the server's state is not on \
-    disk. Too few other servers are known to be up to date. Do not kill any server that is still running or paused, \
-    because the order is lost for good once a majority of the servers have lost their state. Start this server again, \
-    and check `ordain status`";
+    until the server is back. Its state is on disk. Start this server again, and check `ordain status`";
+const AT_STAKE: &str = "this server is stopping while the cluster may still need it, and its state is not on disk. Do \
+    not kill any other server, even a paused server: if a majority of the servers lose their state, the transaction \
+    order is lost for good. Start this server again, and check `ordain status`";
 /// Logged when the disk has no space for the stats file.
 const NO_STATS_FILE: &str = "the disk is too full for the stats file, so metrics are kept in memory only, and `ordain \
                              status` cannot read them. Free disk space, and restart this server";
@@ -347,9 +345,8 @@ fn engine_counters(engine: &WorkerReport) -> String {
 fn needed_message(id: ServerId, stay: Span) -> String {
     format!(
         "server {id} is delaying its stop, because stopping now would halt ordering. Another server is down, \
-         unresponsive, behind or also stopping. This server will stop as soon as the up-to-date servers form a \
-         majority without it, or after {} s at the latest. To stop it now, send a second signal or run `ordain stop \
-         --all`",
+         unresponsive, behind or also stopping. This server will stop as soon as the others can continue without it, \
+         or after {} s at the latest. To stop it now, send a second signal or run `ordain stop --all`",
         stay.get() / 1_000_000_000
     )
 }

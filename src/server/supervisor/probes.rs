@@ -82,8 +82,7 @@ impl History {
             Readiness::Ready
         } else {
             Readiness::NotReady(
-                "this server has joined, but will report ready only once it is safe to stop another server; see \
-                 `ordain status`",
+                "this server has joined, but it is not yet safe to stop another server; see `ordain status`",
             )
         }
     }
@@ -105,12 +104,12 @@ impl Probes {
     fn sample(&self) -> Sample {
         let order = &self.metrics.order;
         let obstacles = [
-            (order.state.get() == State::Lost.number(), "this server's instance is lost; see its log"),
+            (order.state.get() == State::Lost.number(), "the cluster's state is lost; see this server's log"),
             (order.member.get() == 0, "this server is not a member yet; see `ordain status`"),
             (order.catching_up.get() == 1, "this server is catching up"),
             (
                 order.unready.get() == 1,
-                "this server has not written its instance file yet, or is still synchronizing its clock",
+                "this server is still synchronizing its clock, or has not yet written the `instance` file in state_dir",
             ),
             (
                 order.journal_no_vote.get() & (1 << self.id.index()) != 0,

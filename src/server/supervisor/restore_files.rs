@@ -38,8 +38,7 @@ impl FileRestorer {
             let text = format!(
                 "some files in {} were removed or damaged, and have been rewritten: {}. If a disk was mounted over \
                  this directory, restart this server. If a cleanup job deleted the files, exclude state_dir from that \
-                 job. The `instance` file matters most: if all servers restart without it, order numbers may start \
-                 again from 1",
+                 job. If all servers restart without their `instance` file, order numbers may start again from 1",
                 server.memory.dir().display(),
                 restored.join(", ")
             );
@@ -49,7 +48,7 @@ impl FileRestorer {
         let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
         if let Some(cause) = failure {
             let text = format!(
-                "this server cannot rewrite a removed or damaged file yet, but keeps running and will retry: {cause}"
+                "this server cannot rewrite a missing or damaged file: {cause}. The server keeps running and will retry"
             );
             if !was_failing {
                 error!("{text}");

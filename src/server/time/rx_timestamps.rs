@@ -32,9 +32,9 @@ enum_with_text! {
         /// They are disabled by a setting.
         Off = 2 => "off (clock.hardware)",
         /// Its clock cannot be opened.
-        Closed = 3 => "offered, but there is no permission to read the device's clock (/dev/ptpN)",
+        Closed = 3 => "not used: no permission to read the device's clock (/dev/ptpN)",
         /// Receive stamps are not enabled on the device, or nothing has arrived yet.
-        Silent = 4 => "offered, but not switched on (run `hwstamp_ctl -i DEVICE -r 1`)",
+        Silent = 4 => "supported, but not enabled (run `hwstamp_ctl -i DEVICE -r 1`)",
         /// Its last stamp contradicted the kernel's.
         Refused = 5 => "not used: the device's timestamps disagree with the kernel's",
         /// Its receive stamps are in use.

@@ -141,7 +141,7 @@ pub enum SubmitError {
 impl fmt::Display for SubmitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full => write!(f, "too many requests are in flight; try again when one has completed"),
+            Self::Full => write!(f, "too many requests are in flight; try again after a request completes"),
             Self::NoSession => write!(f, "no session is open yet"),
             Self::InstanceChanged(instance) => write!(f, "{}; call accept_instance first", OtherOrder(*instance)),
             Self::Participants { got, most } => write!(f, "{got} participants; 1 to {most} are allowed"),

@@ -37,13 +37,13 @@ pub enum Reason {
         digits: usize,
     },
     /// An unknown status.
-    #[error("status {0:?} is not `ordered`, `unanswered` or the name of a refusal")]
+    #[error("unknown status {0:?}: expected `ordered`, `unanswered`, or a reason for refusal such as `overloaded`")]
     Status(String),
     /// A history is too long.
     #[error("a participant's history has {0} entries, which is more than a client can request")]
     History(usize),
     /// An ordered line lacks its answer.
-    #[error("status is ordered, but the field `order`, `ts` or `parts` is missing")]
+    #[error("the status is `ordered`, but a required field is missing (`order`, `ts` or `parts`)")]
     Incomplete,
     /// The text is not a sequence of JSON objects.
     #[error("{0}")]
