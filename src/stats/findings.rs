@@ -36,12 +36,12 @@ impl Finding {
     pub const fn what(self) -> &'static str {
         match self {
             Self::NotPermitted => {
-                "an empty state directory, and had no permission to start a new order (bootstrap = manual)"
+                "an empty state directory, and is not allowed to form a new cluster (bootstrap = manual)"
             }
             Self::StateMissing => "an empty state directory instead of the one used before",
             Self::JournalMissing => "no journal",
             Self::JournalOutdated => "an outdated journal",
-            Self::JournalForeign => "the journal of another server or instance",
+            Self::JournalForeign => "a journal that belongs to another server or cluster",
             Self::JournalDamaged => "a damaged journal",
             Self::JournalUnusable => "an unusable journal, and did not start",
         }
@@ -61,8 +61,8 @@ impl Finding {
                  server"
             }
             Self::JournalOutdated => {
-                "put the latest journal back, or unmount any disk that is mounted over it. Then restart the server. \
-                 Never restore a journal from a backup"
+                "put the latest journal back in journal.dir. If another disk is mounted over that directory, unmount \
+                 the disk. Then restart the server. Never restore a journal from a backup"
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
             Self::JournalDamaged => "repair the disk, and restart the server so that it reads the journal again",

@@ -11,8 +11,8 @@ pub const SLOW_SYNC: Span = Span::secs(1);
 /// What to do about a disk that is slow or stalled.
 pub const FIX_DISK: &str = "keep all servers running, and fix the disk";
 /// What to do then, if its journal has failed. The state is only in memory until a clean stop saves it.
-pub const FIX_JOURNAL: &str = "then restart each server whose journal has failed (stop it with SIGTERM, so that it \
-     saves its state). If most journals have failed, run `ordain stop --all` instead, and start all servers again";
+pub const FIX_JOURNAL: &str = "then, if most journals have failed, run `ordain stop --all` and start all servers \
+    again. Otherwise, restart each server whose journal has failed, using SIGTERM so that it saves its state";
 
 /// Why a member orders nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +72,8 @@ impl Outage {
             format!("the disk{0} of server{0} {1}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
         };
         match self {
-            Self::Unready => "it is still writing its instance file or waiting for cluster time".to_owned(),
-            Self::CatchingUp => "it is far behind, and is receiving a state transfer".to_owned(),
+            Self::Unready => "it is still saving the cluster's id or synchronizing its clock".to_owned(),
+            Self::CatchingUp => "it is far behind, and is copying another server's state".to_owned(),
             Self::NoMajority => "waiting for a majority of the servers".to_owned(),
             Self::NoVotes(servers) => {
                 format!(
@@ -82,9 +82,9 @@ impl Outage {
                 )
             }
             Self::Changing(servers) if servers.is_empty() => {
-                "an epoch change is stuck: keep all servers running, and check their disks and the network".to_owned()
+                "a membership change is stuck: keep all servers running, and check the disks and the network".to_owned()
             }
-            Self::Changing(servers) => format!("an epoch change is waiting for {}: {FIX_DISK}", disks(servers)),
+            Self::Changing(servers) => format!("a membership change is waiting for {}: {FIX_DISK}", disks(servers)),
         }
     }
 }

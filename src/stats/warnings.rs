@@ -110,8 +110,8 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     } else {
         let takes = rough(majority_offset_ns.unsigned_abs().saturating_mul(2));
         format!(
-            "reset cluster time: run `ordain stop --all`, and start all servers again. Timestamps never go backwards, \
-             so they will then advance at half speed for {takes}, until they match the wall clocks"
+            "run `ordain stop --all`, and start all servers again. Timestamps will then advance at half speed for \
+             {takes}, until they match the wall clocks"
         )
     };
     Some(format!("cluster time is {offset} most hosts' wall clocks: check those clocks. If they are right, {remedy}"))
@@ -146,10 +146,10 @@ pub fn wrong_wall_clock(server: u64, offset_ns: i64, majority_offset_ns: i64) ->
 pub fn rollback(from: u64) -> Option<String> {
     (from > 0).then(|| {
         format!(
-            "the cluster was rolled back: a client has seen a transaction with order number {from} that the cluster no \
-             longer has. This means that order numbers are being assigned twice. Stop the clients, and find out which \
-             servers' disks were restored to an earlier state. Then check which lost transactions the participants \
-             have applied, and reconcile their data. This alarm clears when the servers restart"
+            "the cluster was rolled back: a client has seen a transaction with order number {from}, but the cluster \
+             has lost it. Order numbers are being assigned twice, so stop the clients. Find out which disks were \
+             restored to an earlier state, and reconcile the data of participants that applied lost transactions. This \
+             alarm clears when the servers restart"
         )
     })
 }

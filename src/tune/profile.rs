@@ -70,8 +70,8 @@ pub enum ProfileError {
     },
     /// A processor that this host does not have.
     #[error(
-        "profile {name}: cannot use processors = \"{wanted}\": this host has processors {there}. Choose from that \
-         list, and leave at least one for the system. Alternatively, set processors = \"auto\""
+        "profile {name}: cannot use processors = \"{wanted}\": this host has processors {there}. Choose from these \
+         processors, and leave at least one for the system. Alternatively, set processors = \"auto\""
     )]
     Processors {
         /// Which profile.

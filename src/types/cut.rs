@@ -26,6 +26,6 @@ impl Cut {
 
 impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the cut at order number {} of instance {}", self.order.get(), self.parent)
+        write!(f, "order number {} of instance {}", self.order.get(), self.parent)
     }
 }

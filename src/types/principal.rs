@@ -34,13 +34,9 @@ pub enum NameError {
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Length { got } => write!(f, "a principal's name must have 1 to 32 characters, but it has {got}"),
+            Self::Length { got } => write!(f, "the key's name must have 1 to 32 characters, but it has {got}"),
             Self::Character { at, byte } => {
-                write!(
-                    f,
-                    "byte {byte:#04x} at position {at} of a principal's name is invalid: use only A-Z a-z 0-9 . \
-                    _ -"
-                )
+                write!(f, "byte {byte:#04x} at position {at} of the key's name is invalid: use only A-Z a-z 0-9 . _ -")
             }
         }
     }

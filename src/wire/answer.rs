@@ -395,8 +395,8 @@ impl fmt::Display for AnswersDiffer {
         let Self { held, held_total, got, got_total } = self;
         write!(
             f,
-            "request {} got conflicting answers: the first has order number {} (participant count {held_total}), and \
-             the second has order number {} (participant count {got_total})",
+            "request {} got conflicting answers: the first has order number {} and a participant count of \
+             {held_total}, but the second has order number {} and a participant count of {got_total}",
             held.request, held.order, got.order
         )
     }

@@ -230,7 +230,7 @@ enum_with_text! {
     #[repr(u8)]
     pub enum Fault {
         /// No participants.
-        NoParticipants = 1 => "no participants: a request must have 1 to 64",
+        NoParticipants = 1 => "no participants are listed, but a request needs 1 to 64",
         /// More than 64 participants.
         TooManyParticipants = 2 => "more than 64 participants",
         /// A participant twice.

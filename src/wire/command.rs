@@ -102,7 +102,7 @@ enum_with_text! {
         /// The participant is not registered.
         NotRegistered = 3 => "the participant is not registered",
         /// The acknowledged number has not been given, or this server lags.
-        PastTheEnd = 4 => "the participant's sequence has not reached that number",
+        PastTheEnd = 4 => "the participant has not reached that sequence number",
         /// Another change came after `seen`. Decide anew.
         Stale = 5 => "another change was applied first",
         /// The limit on registered participants is reached.
@@ -110,7 +110,7 @@ enum_with_text! {
         /// The quotas would add up to more than `ledger.backlog`.
         NoMemory = 7 => "the sum of all quotas would exceed ledger.backlog",
         /// The quota is below the minimum, or below what the backlog holds.
-        QuotaTooSmall = 8 => "the quota is below the minimum, or smaller than the participant's unacknowledged backlog",
+        QuotaTooSmall = 8 => "the quota is below the minimum, or too small for the unacknowledged transactions",
         /// The principal lacks the right to do this for this participant.
         Forbidden = 9 => "this key does not have the required permission; check the settings read.allowed, \
                           act.allowed and admin.allowed",

@@ -144,17 +144,13 @@ impl fmt::Display for WireError {
             Self::EntryOrder { index, delta, before } => {
                 write!(
                     f,
-                    "entry {index} of a frame is out of order: its time offset is {delta} ns, and the previous \
+                    "entry {index} of a batch is out of order: its time offset is {delta} ns, and the previous \
                      entry's is {before} ns"
                 )
             }
             Self::ParticipantTwice { index, id } => write!(f, "participant {id} appears twice in entry {index}"),
             Self::Rows { first, second } => {
-                write!(
-                    f,
-                    "the membership configuration is invalid: rows {first} and {second} either name the same stream, \
-                     or give one server two open streams"
-                )
+                write!(f, "the membership configuration is invalid: rows {first} and {second} conflict with each other")
             }
             Self::Name { kind, byte } => {
                 write!(f, "message {kind:#04x}: byte {byte:#04x} is invalid in a name; use only A-Z a-z 0-9 . _ -")

@@ -171,15 +171,15 @@ impl fmt::Display for ForwardError {
                 write!(f, "the forwarded message is for participant {told}, not for {me}")
             }
             Self::Unknown(principal) => {
-                write!(f, "cannot verify the forwarded message: this participant has no key for principal {principal}")
+                write!(f, "cannot verify the forwarded message: this participant has no key for client {principal}")
             }
             Self::Tag(principal) => write!(
                 f,
-                "the forwarded message from principal {principal} failed authentication: it was altered, is from \
+                "the forwarded message from client {principal} failed authentication: it was altered, is from \
                  another cluster, or is forged"
             ),
             Self::Malformed { principal, error } => {
-                write!(f, "the forwarded message from principal {principal} is malformed: {error}")
+                write!(f, "the forwarded message from client {principal} is malformed: {error}")
             }
         }
     }

@@ -210,7 +210,7 @@ impl Header {
         let inc = r.field("inc")?;
         let own = OwnPart { opened, last: r.field("own last")?, promise: r.field("own promise")? };
         if flags & OWN == 0 && own != OwnPart::default() {
-            return Err(r.not_zero("the own-stream flag is not set, so the own-stream field"));
+            return Err(r.not_zero("the `own` flag is not set, so the header's `own` fields"));
         }
         let header = Self {
             from,

@@ -70,8 +70,8 @@ impl Checker<'_> {
             let want = show_list(&(&banned | reserved));
             let verdict = if banned.is_superset(reserved) { CheckOutcome::Good } else { CheckOutcome::ByHand };
             let fix = format!(
-                "in that file, set {BANNED}={want} and remove any other setting that bans processors. Then run: \
-                 systemctl restart irqbalance"
+                "in that file, set {BANNED}={want} and remove any other setting that lists banned processors. Then \
+                 run: systemctl restart irqbalance"
             );
             let values = Values { is: format!("bans '{}'", show_list(&banned)), want: format!("bans '{want}'") };
             return self.add_finding(STAGE, path, values, verdict, effect, fix);

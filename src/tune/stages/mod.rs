@@ -332,7 +332,7 @@ impl Checker<'_> {
 
     fn check_hardware_stamps(&mut self, name: &str) {
         if !device::can_stamp(name) {
-            let why = "the device cannot timestamp all received packets, so the kernel timestamps them instead";
+            let why = "the device cannot timestamp every received packet, so the server uses the kernel's timestamps";
             self.note_impossible("stamps", name, why);
             return;
         }
@@ -410,8 +410,8 @@ impl Checker<'_> {
             ));
         }
         if self.lacks_haltpoll_driver() {
-            let effect = "this host has no idle driver loaded, so guest_halt_poll_ns has no effect, and an \
-                idle processor halts at once";
+            let effect = "without this tuning, idle processors wake up more slowly, because no idle driver is loaded \
+                to apply guest_halt_poll_ns";
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
         if self.profile.fifo && self.has_realtime_groups() {
@@ -435,8 +435,7 @@ impl Checker<'_> {
         let command_line = self.host.text("/proc/cmdline");
         let parameters: Vec<&str> = wanted.iter().map(|(parameter, _)| parameter.as_str()).collect();
         let has_grub = self.host.has("/etc/default/grub.d") || self.host.has("/etc/default/grub");
-        let fix =
-            if has_grub { "update-grub, then reboot" } else { "add it to the kernel's command line, then reboot" };
+        let fix = if has_grub { "update-grub, then reboot" } else { "add this kernel boot parameter, then reboot" };
         for (parameter, effect) in &wanted {
             let is_given = command_line.split_whitespace().any(|word| word == parameter);
             let (value, verdict) =

@@ -48,7 +48,7 @@ impl Checker<'_> {
             options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
-            let why = "the server has to share its cores with other work, because the profile's processors span \
+            let why = "the server has to share its cores with other work, because the profile reserves a processor on \
                 every core of this host; reserve fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }

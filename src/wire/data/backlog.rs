@@ -139,8 +139,8 @@ impl Backlog {
                 Action::Change(Change::AddCursor { quota, seen, after, drop_after })
             }
             (ENABLE_VOTES, 0, 0, [0, 0]) if is_long => Action::EnableVotes,
-            (ENABLE_VOTES, ..) if is_long => return Err(r.not_zero("fields that this action does not use")),
-            (SHOW..=ACK, ..) => return Err(r.not_zero("fields that this action does not use")),
+            (ENABLE_VOTES, ..) if is_long => return Err(r.not_zero("the unused fields of this action")),
+            (SHOW..=ACK, ..) => return Err(r.not_zero("the unused fields of this action")),
             (other, ..) => {
                 let highest = if is_long { ENABLE_VOTES } else { ACK };
                 return Err(r.out_of_range("action", other, SHOW.into(), highest.into()));

@@ -84,7 +84,7 @@ impl CursorId {
     pub(crate) fn read_rest(r: &mut Reader<'_>, id: NodeId) -> Result<Self, WireError> {
         let is_order: bool = r.field("whole order")?;
         if is_order && id.get() != 0 {
-            return Err(r.not_zero("the cursor covers all participants, so its participant id"));
+            return Err(r.not_zero("the participant id of a cursor for all participants"));
         }
         let cursor = Self::from_padded((!is_order).then_some(id), r.slice(NAME_MAX)?);
         cursor.ok_or_else(|| r.not_zero("the padding after the cursor's name"))

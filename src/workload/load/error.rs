@@ -84,8 +84,8 @@ const fn advice(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::SessionsFull => {
             ". Keep --clients below ledger.sessions_per_key, or wait for the sessions of earlier runs to expire \
-             (ledger.session_ttl, 60 s by default). If neither helps, clients with other keys may have used up the \
-             overall limit, ledger.sessions"
+             (ledger.session_ttl, 60 s by default). If sessions are still refused, check the cluster-wide limit, \
+             ledger.sessions"
         }
         Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they are waiting for",
         _ => "",

@@ -181,10 +181,13 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             let gaps = gaps_before(pair[1]) - gaps_before(pair[0]);
             missing_total = missing_total.saturating_add(missing);
             let what = || {
+                let why = if missing > gaps {
+                    format!("The gap is larger than the count of order numbers missing in this range ({gaps})")
+                } else {
+                    format!("Unanswered requests can explain only {unanswered} of its missing transactions")
+                };
                 format!(
-                    "participant {id}: the sequence number jumps from {earlier} to {later}, skipping {missing}. \
-                     Unanswered requests cannot account for all of this participant's gaps (unanswered requests \
-                     that may involve it: {unanswered}; order numbers missing in this range: {gaps})"
+                    "participant {id}: the sequence number jumps from {earlier} to {later}, skipping {missing}. {why}"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.
@@ -216,8 +219,8 @@ fn check_first(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partic
     if first_seq.saturating_sub(1) > room_before {
         checker.violation(Kind::SequenceHole, &[line], || {
             format!(
-                "participant {id} starts at sequence number {first_seq}, but it can have had at most {room_before} \
-                 earlier transactions"
+                "participant {id} starts at sequence number {first_seq}, but at most {room_before} of its transactions \
+                 can have come earlier"
             )
         });
     }
@@ -247,7 +250,7 @@ fn check_length(
     // `next` is the order number of the first transaction that the history leaves out.
     let next = number_of(checker.lines, index, own, part.seq.get().saturating_sub(depth + 1));
     let what = || {
-        let hint = if depth < wanted { "; if the older entries were past retention, use --retained" } else { "" };
+        let hint = if depth < wanted { "; if the older entries had already expired, use --retained" } else { "" };
         let id = part.id;
         let seq = part.seq;
         format!(
@@ -361,7 +364,7 @@ impl Unplaced {
         } else if let Some(line) = known.and_then(|known| known.placed) {
             checker.violation(Kind::HistoryWrong, &[self.at, line], || {
                 format!(
-                    "{}, but that transaction's own trace line (order number {}) does not match this entry",
+                    "{}, but the trace has a conflicting line for that transaction, with order number {}",
                     says(),
                     lines.entry(line).order
                 )

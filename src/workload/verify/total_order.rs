@@ -27,7 +27,7 @@ pub(super) fn check_line(
         let (first, instance) = *first.get_or_insert((at, line.instance));
         if instance != line.instance {
             checker.violation(Kind::Instance, &[first, at], || {
-                format!("the order numbers restarted: the traces span instances {instance} and {}", line.instance)
+                format!("the order numbers restarted: the traces mix instances {instance} and {}", line.instance)
             });
         }
     }
@@ -231,8 +231,8 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
-                    "the order contradicts real time: the request with order number {} was sent {} ns after the \
-                     request with the higher order number {} was answered",
+                    "the order contradicts real time: order number {} went to a request that was sent {} ns after the \
+                     higher order number {} had been acknowledged",
                     lines.entry(other).order,
                     sent_ns - entry.done_ns,
                     entry.order
