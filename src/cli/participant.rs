@@ -157,7 +157,7 @@ enum Command {
         #[arg(value_parser = |text: &str| number(text, 1..=u64::MAX))]
         seq: u64,
         /// The error message that the caller receives
-        #[arg(long, value_name = "TEXT", default_value = "an operator marked this call as failed")]
+        #[arg(long, value_name = "TEXT", default_value = "an operator has failed this call")]
         reason: String,
         #[command(flatten)]
         at: At,

@@ -340,7 +340,7 @@ mod tests {
             ("a=1; b=2", "put a comma between principals"),
             ("a", "entry 1, `a`: write NAME=IDS"),
             ("a=1,,", "entry 2, ``: the entry is empty"),
-            ("a/b=1", "position 1 of a principal's name"),
+            ("a/b=1", "position 1 of the key's name"),
         ] {
             let error = Allowed::read(text).unwrap_err();
             assert!(error.contains(expected), "{error}");

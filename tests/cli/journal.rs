@@ -76,7 +76,7 @@ fn a_flipped_bit_a_cut_file_and_a_missing_file_are_damage() {
 fn an_absent_journal_is_an_answer_and_a_file_is_wrong_usage() {
     let (top, files) = state_dir();
     for dir in [".", "nowhere"] {
-        refused(top.path(), &["journal", "check", dir], 1, &["there is no journal in", "journal.dir"]);
+        refused(top.path(), &["journal", "check", dir], 1, &["there is no journal or archive in", "journal.dir"]);
         let (status, report) = check(top.path(), dir);
         assert_eq!((status, &report["whole"], &report["files"]), (1, &json!(false), &json!(0)));
     }

@@ -676,7 +676,8 @@ fn load_of_which_all_is_refused_says_no_and_why() {
         let output = stand_in.ordain(&flags);
         assert_eq!((output.status.code(), &json(&output)["ordered"]), (Some(1), &0.into()), "{output:?}");
         let text = stderr(&output);
-        assert!(text.contains("requests were refused: overloaded") && text.contains("(lower --rate)"), "{text}");
+        let reasons = text.split_once("requests were refused: ").and_then(|(_, rest)| rest.split_once(' '));
+        assert!(reasons.is_some_and(|(_, rest)| rest.starts_with("with reason overloaded (lower --rate)")), "{text}");
     });
 }
 

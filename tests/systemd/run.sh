@@ -416,7 +416,7 @@ kill -0 $load || fail "the load ended before the key change"
 roll_out
 end_load "removed the old key"
 [ "$before" = "$(pid 1) $(pid 2) $(pid 3)" ] || fail "the key change restarted a server"
-on 1 ordain status --check --set key=cluster.key.previous | grep -q "yet to reach this host's key file$" ||
+on 1 ordain status --check --set key=cluster.key.previous | grep -q "yet reached this host's key file$" ||
   fail "the servers still have the old key"
 
 # The cluster key has changed, so the gateway needs a new key too.

@@ -514,7 +514,7 @@ fn a_deleted_file_is_gone_only_once_the_peers_lack_it_too() {
     assert_eq!(server.status().keeping, Keeping::Whole);
     files.delete(&middle).unwrap();
     assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Partial, Presence::Unknown));
-    assert!(server.has_noted("the files with order numbers 21 to 40 were deleted"));
+    assert!(server.has_noted("deleted the archive files with order numbers 21 to 40"));
     server.meet(kept, 1..=25, Keeping::Partial);
     assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Lost, Presence::Gone));
     // Number 40 is of another participant.
@@ -651,7 +651,8 @@ fn a_file_that_is_cut_short_is_missed_without_a_reader() {
     files.delete(&middle).unwrap();
     files.create(&middle).unwrap();
     assert_eq!(server.status().keeping, Keeping::Lost);
-    let warning = "participant 0 cannot catch up. It still needs some of the transactions numbered 21 to 40";
+    let warning = "participant 0 cannot catch up, because it needs transactions that are missing from every \
+                   server's archive. The missing numbers are 21 to 40";
     assert!(server.has_noted(warning));
 }
 
@@ -708,7 +709,7 @@ fn with_unproven_files(files: &Memory, copied: History) -> Server {
     put_linked(files, copied, 11..=20);
     put_linked(files, copied, 21..=30);
     server.status();
-    assert!(server.has_noted("order numbers 11 to 30 are not used yet"));
+    assert!(server.has_noted("order numbers 11 to 30 are being ignored"));
     for _ in ["running", "restarted"] {
         assert_eq!([15, 25].map(|order| server.presence(order)), [Presence::Unknown; 2]);
         server = Server::start(files, AMPLE, None, 60);

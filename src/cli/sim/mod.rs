@@ -69,8 +69,8 @@ The values of --faults:
   standby
          A standby site crashes, loses power and is cut off, while servers fail
          and readers come and go. The standby's directory is restored repeatedly.
-         Some schedules end with a failover, after which the primary site comes
-         back. Others end with a rollback or a restore at the primary site.
+         Some schedules end with a failover, after which the first site comes
+         back. Others end with a rollback or a restore at the first site.
          As with services, a run also fails if any of these faults occurred too
          rarely.
 

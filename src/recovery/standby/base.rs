@@ -69,8 +69,8 @@ impl From<SubscriptionError> for Doubt {
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Lost => write!(f, "the primary site no longer has this directory's newest transaction"),
-            Self::Restored => write!(f, "the primary site has been restored"),
+            Self::Lost => write!(f, "the first site no longer has this directory's newest transaction"),
+            Self::Restored => write!(f, "the first site has been restored"),
             Self::Silence => write!(f, "no server has confirmed this directory's newest transaction"),
             Self::Failed(why) => write!(f, "this directory's newest transaction could not be confirmed: {why}"),
         }

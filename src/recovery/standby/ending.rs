@@ -136,12 +136,12 @@ impl<F: Folder> Standby<F> {
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
                 "{dir} is marked as ended, so this standby will no longer copy transactions. Restart `ordain backup \
-                 --follow` anyway, so that it can warn you if the primary site comes back"
+                 --follow` anyway, so that it can warn you if the first site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
                 "{dir} is read-only, so it cannot be marked as ended. Never run `ordain backup --follow` on this \
-                 directory again. The standby would resume acknowledging transactions, which would let the primary \
+                 directory again. The standby would resume acknowledging transactions, which would let the first \
                  site keep ordering alongside the restored cluster"
             )),
             Err(cause) => {

@@ -370,7 +370,7 @@ impl<H: Host> Follower<H> {
             let is_known =
                 instance == base.instance || self.draft.as_ref().is_some_and(|it| it.base.continues(instance));
             if !is_known || base.mark().is_some_and(|last| last.contradicts(mark)) {
-                return self.give_up_draft("the primary site was restored or rolled back in the meantime".to_owned());
+                return self.give_up_draft("the first site was restored or rolled back in the meantime".to_owned());
             }
             self.write(Lane::Older, base.instance, older.before, batch.encoded())?;
             older.missing = mark.order + 1..=*missing.end();
@@ -592,7 +592,7 @@ impl<H: Host> Follower<H> {
                 error.to_string()
             }
             RegistryError::Query(QueryError::Unreachable) => {
-                "the primary site is not responding, or now uses another cluster key".to_owned()
+                "the first site is not responding, or now uses another cluster key".to_owned()
             }
             other => other.to_string(),
         };
@@ -664,7 +664,7 @@ impl<H: Host> Follower<H> {
         match self.check_history(&draft.base, &draft.recovered) {
             Ok(()) => Ok(Some(draft)),
             Err(Stop::RolledBack(_)) if may_be_stale => {
-                self.on_no_backup(clock::monotonic(), "the primary site was rolled back in the meantime".to_owned())?;
+                self.on_no_backup(clock::monotonic(), "the first site was rolled back in the meantime".to_owned())?;
                 Ok(None)
             }
             Err(stop) => {

@@ -209,7 +209,7 @@ fn assert_repair_needs(rule: Fix, words: &str) {
         await_stop_or_rows(world, 0, 1)?;
         hold!(!has_stopped(world, 0), "R-TRUST", "a trusted replica stops");
         assert!(has_warned(world, 0, &format!("transaction {order} has no effect here")));
-        assert!(has_warned(world, 0, "participants [2] keep"));
+        assert!(has_warned(world, 0, "Participants [2] acted on the first vote"));
 
         world.replicas[0].process.kill();
         world.replicas[0].trust_through = OrderNo::default();

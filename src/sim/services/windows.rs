@@ -426,7 +426,7 @@ fn a_store_that_forgets_its_position_among_the_votes_enters_no_round() {
         resume(world, 1);
         await_stop_or_rows(world, 1, 5)?;
         hold!(rows(world, 1) == 1, "R-WHOLE-ROUND", "a store without a position enters a round");
-        assert!(has_warned(world, 1, "does not implement `votes`"));
+        assert!(has_warned(world, 1, "does not implement `Store::votes`"));
         assert!(world.replicas[1].last_stop.as_ref().is_some_and(|text| text.contains("`Store::votes`")));
         world.replicas[1].abilities = Abilities::All;
         resume(world, 1);

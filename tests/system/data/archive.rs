@@ -216,7 +216,7 @@ fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
     wait_check(
         &cluster,
         1,
-        "only the archive of server 3 is known to have all the transactions that cursors still need",
+        "only the archive of server 3 is known to have all the transactions that registered readers still need",
     );
     // Each new client picks a server, and those without an archive send it on.
     for (number, place) in (1..=8).zip(&places) {
@@ -344,7 +344,7 @@ fn a_restore_keeps_what_only_a_backlog_in_the_backup_has() {
             places.extend(send(&mut client, first..=first + 49));
             client.send(tx_id(first + 50), &[NodeId::new(8)], b"").unwrap();
         }
-        run(&cluster, "backup old.backup --config ordain.toml --timeout 60s", 0, "up to number 153");
+        run(&cluster, "backup old.backup --config ordain.toml --timeout 60s", 0, "up to order number 153");
         // A stop closes the open file, so these files end where the backup does.
         assert!(cluster.terminate(1).success());
         let early: Vec<_> = fs::read_dir(dir(&cluster, 1)).unwrap().map(|file| file.unwrap().path()).collect();
@@ -546,7 +546,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
         run(&cluster, "journal copy copies newest --size 2MiB", 0, "0 deleted");
     }
     assert!(!run(&cluster, "journal check newest", 0, " to 8000").contains("numbers 1 to"));
-    run(&cluster, "journal copy archive-1 copies/short --size 1MiB", 0, "the copy is missing numbers 3001 to");
+    run(&cluster, "journal copy archive-1 copies/short --size 1MiB", 0, "the copy is missing order numbers 3001 to");
     let short = copies.join("short");
     let oldest = named("archive").into_iter().min().unwrap();
     let name = oldest.file_name().unwrap().to_str().unwrap();
@@ -575,7 +575,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     run(&cluster, &format!("{restore} --to 1000 --out early"), 0, "after number 1000");
     run(&cluster, &format!("{restore} --to 1000 --out early"), 2, "nothing left to write");
     run(&cluster, &format!("{restore} --out early"), 2, "OUT OF DATE");
-    run(&cluster, "restore copies early --config ordain.toml", 2, "has ended, add --yes");
+    run(&cluster, "restore copies early --config ordain.toml", 2, "as a backup, add --yes");
     run(&cluster, &format!("{restore} --to 2000"), 0, "after number 2000");
     cluster.spawn_all();
     places.retain(|place| place.order.get() <= 2_000);

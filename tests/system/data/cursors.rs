@@ -54,7 +54,7 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
     wait_status(&cluster, 1, |it| it["backlogs"]["cursors_dropped"] == 1 && it["backlogs"]["cursors"] == 1);
     wait_until("the overview to show it", || {
         let shown = text(&status(&["--config", cluster.config().to_str().unwrap()]).stdout);
-        shown.contains("cursors dropped by --drop-after so far: 1 (")
+        shown.contains("readers dropped by --drop-after so far: 1 (")
     });
     let bookmark = dead.next_batch(1, TIMEOUT).unwrap().bookmark();
     dead.acknowledge(bookmark).unwrap();
@@ -90,7 +90,7 @@ fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
     expect(&cluster, "add 1 --after 3", 2, "--cursor");
     expect(&cluster, "add 1 --cursor a/b", 2, "letters");
     expect(&cluster, "add 1 --cursor a --drop-after 0s", 2, "never");
-    expect(&cluster, "add 1 --cursor a --after 3", 1, "has not reached number 3");
+    expect(&cluster, "add 1 --cursor a --after 3", 1, "no transaction has number 3 yet");
     expect(&cluster, "remove 1 --cursor a", 1, "there is no cursor a of participant 1");
     expect(&cluster, "add all --cursor audit --drop-after 2s", 0, "cursor audit of the whole order");
     expect(&cluster, "list --json", 0, "\"participant\":null");

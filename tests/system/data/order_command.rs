@@ -37,9 +37,9 @@ fn a_pasted_retry_has_the_same_bytes() {
     let mut first = ordain();
     first.args(["call", "--participants", "12,30", "--tx", TX, "--timeout", "500ms", "--config"]).arg(cluster.config());
     first.arg("--data").arg(OsStr::from_bytes(data));
-    let said = wait_for("a place", || Some(call(&mut first)).filter(|said| said.contains("keeps its place")));
+    let said = wait_for("a place", || Some(call(&mut first)).filter(|said| said.contains("already ordered")));
     let pasted = &said[said.rfind(first.get_program().to_str().unwrap()).unwrap()..];
-    wait_for("the retry to get that place", || call(Command::new("sh").args(["-c", pasted])).find("keeps its place"));
+    wait_for("the retry to get that place", || call(Command::new("sh").args(["-c", pasted])).find("already ordered"));
     order(&cluster, &["--tx", TX, "--data-file", "-"], data).expect(0, "number      1\n");
 }
 

@@ -89,7 +89,7 @@ fn status_names_replicas_that_differ() {
     ask_until("differing_order", 1);
     let shown = text(&status(&["--config", cluster.config().to_str().unwrap()]).stdout);
     assert!(
-        shown.contains("replicas of participant 1 gave different outcomes, most recently for order number 1"),
+        shown.contains("replicas of participant 1 reported different results, most recently for order number 1"),
         "{shown}"
     );
 }

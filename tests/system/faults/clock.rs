@@ -287,11 +287,12 @@ fn the_wait_for_the_clocks_passes_while_a_bare_majority_waits_for_one_more() {
     for id in [1, 2] {
         cluster.spawn(id, &[&UNSYNCHRONISED[..], &["clock.test.wall_offset=2h"]].concat());
     }
-    cluster.wait_log(1, "a bare majority of the servers is resuming");
+    cluster.wait_log(1, "ordering is resuming with a bare majority");
     cluster.wait_log(1, "ready: instance");
     // A busy server may not even notice a wait that is over at once.
     let log = cluster.log(1);
-    if let Some((_, rest)) = log.split_once("cluster time started after a wait of ") {
+    let endings = ["cluster time started after a wait of ", "the server stopped waiting for it after "];
+    if let Some((_, rest)) = endings.iter().find_map(|ending| log.split_once(ending)) {
         let seconds: f64 = rest.split(' ').next().unwrap().parse().unwrap();
         assert!(seconds < 14.0, "the whole wait for the clocks came afterwards:\n{log}");
     }
@@ -302,7 +303,7 @@ fn a_host_without_a_time_service_starts_after_the_wait_and_says_so() {
     let mut cluster = Cluster::prepare(1, &["clock.sync_wait=1s"]);
     spawn_all_with(&mut cluster, &UNSYNCHRONISED);
     cluster.wait_ready();
-    cluster.wait_log(1, "this host's clock may not be synchronized, but cluster time started");
+    cluster.wait_log(1, "this host's clock may not be synchronized, but the server stopped waiting");
 }
 
 #[test]

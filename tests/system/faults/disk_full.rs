@@ -48,9 +48,9 @@ fn a_server_that_cannot_store_its_instance_takes_no_request_until_there_is_room(
         }
         spawn_on_full_disk(&mut cluster);
         cluster.wait_log(3, "metrics are kept in memory only");
-        cluster.wait_log(3, "this server accepts no requests until");
+        cluster.wait_log(3, "this server accepts no requests, because it cannot write");
         let log = cluster.log(3);
-        let explains = |line: &str| line.contains("accepts no requests until") && line.contains("free some disk space");
+        let explains = |line: &str| line.contains("no requests, because it") && line.contains("free some disk space");
         assert!(log.lines().any(explains), "{log}");
         let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));

@@ -175,7 +175,7 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
     let living = client.instance;
 
     cluster.spawn(3, &[]);
-    cluster.wait_log(3, &format!("this server belongs to instance {before}, but the other servers belong to {living}"));
+    cluster.wait_log(3, &format!("it belongs to instance {before}, and they belong to instance {living}"));
     state(&cluster, 3, "lost");
     let refused = client.order(cluster.client_address(3), 2, 2, &[9], 0);
     assert_eq!(refused, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });

@@ -153,7 +153,7 @@ fn a_restore_lets_on_what_is_within_its_cut_and_names_the_cut_to_the_rest() {
     assert_eq!(send(&mut client, 2, 1, 0).unwrap().order.get(), 7);
     assert_eq!(retry_by_command(&cluster, tokens[0], 1).0, Some(0));
     let (code, said) = retry_by_command(&cluster, tokens[1], 2);
-    assert!(code == Some(1) && said.contains(&format!("the cut at order number 1 of instance {parent}")), "{said}");
+    assert!(code == Some(1) && said.contains(&format!("order number 1 of instance {parent}")), "{said}");
 
     // The parent comes back. That this waits for a healthy cluster also shows that no alarm was raised.
     let options = ordain::Options { timeout: Span::secs(2), ..Default::default() };

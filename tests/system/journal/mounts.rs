@@ -122,7 +122,7 @@ fn a_manual_bootstrap_needs_the_operator_each_time() {
     let mut cluster = prepare_durable(1, &["bootstrap=manual"]);
     for _ in 0..2 {
         cluster.spawn_all();
-        wait_verdict(&cluster, "no permission to start");
+        wait_verdict(&cluster, "is not allowed to form a new cluster");
         stop_all(&mut cluster);
         assert!(cluster.run("new-instance --id 1").said().contains("server 1 is ready to form a new cluster"));
         cluster.spawn_all();

@@ -74,7 +74,7 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
             cluster.spawn(id, &["journal.patience=200ms"]);
         }
     });
-    let has_warned = |id| cluster.log(id).contains("a bare majority of the servers is resuming");
+    let has_warned = |id| cluster.log(id).contains("ordering is resuming with a bare majority");
     wait_until("a warning", || (1..=2).any(has_warned));
     wait_status(&cluster, 1, |server| server["state"] == "member" && server["safe_to_stop"] == false);
     cluster.spawn(3, &[]);

@@ -75,7 +75,7 @@ fn load_says_what_else_it_uses_up() {
     assert!(!said.contains("ledger."), "{said}");
     let wide = [&small[..], &["--participants", "50"]].concat();
     let (_, _, said) = load(&cluster, &wide);
-    assert!(!said.contains("late retry"), "the archive answers it: {said}");
+    assert!(!said.contains("retries may be refused"), "the archive answers it: {said}");
     let (_, _, said) = load(&cluster, &[&wide[..], &["--set", "archive.size=0"]].concat());
     assert!(
         said.contains("up to 1,000 participant ids")

@@ -125,7 +125,7 @@ fn a_pause_of_the_loads_host_is_in_the_report_the_log_and_the_plot() {
     let page = fs::read_to_string(cluster.file("run.html")).unwrap();
     assert!(page.contains("<td>host hiccups"), "{page}");
     for picture in [page, printed(&cluster, "hist plot run.hlog")] {
-        assert!(picture.contains("Hiccups of the load"), "{picture}");
+        assert!(picture.contains("Pauses on the load"), "{picture}");
     }
 }
 

@@ -68,7 +68,7 @@ fn all_that_asks_for_huge_pages_is_prepared_before_the_server_begins() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
     let log = cluster.log(1);
     let present_mib: usize =
-        log.split_once(" MiB of tables present").unwrap().0.rsplit(' ').next().unwrap().parse().unwrap();
+        log.split_once(" MiB of internal tables").unwrap().0.rsplit(' ').next().unwrap().parse().unwrap();
     let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.pid(1))).unwrap();
     let fields = |name: &'static str| maps.lines().filter_map(move |line| line.strip_prefix(name));
     let sizes = fields("Size:").map(|size| size.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10);

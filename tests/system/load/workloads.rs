@@ -348,7 +348,7 @@ fn flags_and_data_are_checked_before_anything_is_sent() {
         ("--service 7 --data-bytes 1 --workload subscribers", "leave out --workload subscribers"),
         ("--service 7 --data-bytes 1 --test-ids", "cannot be used with"),
         ("--service 7 --data-from missing", "--data-from missing: no such file"),
-        ("--service 7 --data-from empty", "it is empty"),
+        ("--service 7 --data-from empty", "the input is empty"),
         ("--service 7 --data-from wide", "save it as UTF-8"),
         ("--service 7 --data-from long", "line 2 has 64001 bytes"),
     ] {

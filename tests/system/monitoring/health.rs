@@ -104,8 +104,8 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
 
     disk.fsfreeze("-f");
-    let named = "orders transactions, but the disk is not accepting writes at servers 1, 2, 3. Ordering does not need \
-         this disk";
+    let named = "orders transactions, but the disk is not accepting writes on servers 1, 2, 3. Ordering is not \
+         affected";
     for is_remote in [false, true] {
         manager.hears("WATCHDOG=1");
         wait_check(&cluster, is_remote, 1, &[named]);
@@ -251,7 +251,7 @@ fn two_processes_with_one_id_fail_the_check_while_both_run() {
             second.args(["--set", &setting]);
         }
         let second = Running(second.spawn().unwrap());
-        let named = format!("two processes claim to be server 3: the one at {host}:{port} is not allowed to join");
+        let named = format!("two processes claim to be server 3: the process at {host}:{port} is not allowed to join");
         wait_check(&cluster, true, 1, &[&named]);
         keep_checking(Span::secs(3), || assert!(check(&cluster, false).1.contains(&named)));
         let series = format!("ordain_second_process{{server=\"1\",peer=\"3\",address=\"{host}:{port}\"}}");
@@ -368,7 +368,7 @@ fn a_silent_server_is_called_stopped_only_while_its_peers_know_that() {
         wait_said(&cluster, "any one server may be stopped");
         cluster.kill(3);
         lose(&silence);
-        let text = wait_said(&cluster, "server 3 does not answer: no other server hears it either");
+        let text = wait_said(&cluster, "server 3 does not answer: its peers receive nothing from it either");
         assert!(!text.contains("cluster key"), "{text}");
     });
 }

@@ -100,7 +100,7 @@ fn a_header_may_be_in_any_code_page_and_a_table_of_percentiles_is_named() {
     let table = b"       Value     Percentile TotalCount 1/(1-Percentile)\n\n 0.016 0.000000000000 1 1.00\n";
     let folder = Folder::with(&[("latin", &latin), ("table", table)]);
     assert_eq!(folder.shown("latin", "/count"), [10]);
-    folder.refused("hist show table", &["table:1: this is a table of percentiles"]);
+    folder.refused("hist show table", &["table:1: this file is a table of percentiles"]);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn diff_fails_if_the_requests_of_a_tag_have_vanished() {
     let both = steady(3, 1, &["Tag=read,", "Tag=write,"]);
     let folder = Folder::with(&[("both", &both), ("reads", &steady(3, 1, &["Tag=read,"]))]);
     let (status, said, _) = folder.piped("hist diff both reads", b"");
-    assert!(status == 1 && said.contains("failed: a later run has few or no requests with the tag write"), "{said}");
+    assert!(status == 1 && said.contains("failed: a later run has too few requests with the tag write"), "{said}");
     folder.done("hist diff --tag read both reads");
     folder.done("hist diff reads both");
 }

@@ -82,7 +82,7 @@ fn a_firewall_is_named_with_af_xdp() {
 fn a_missing_route_a_lost_address_and_a_rule_for_the_clock_are_named() {
     in_own_network(|_| {
         let lan = Lan::start(3, Addressing::Ipv4, &[]);
-        let no_route = "it has no route; bring the link up or add a route (see `ip route get 10.8.2.2`)";
+        let no_route = "there is no route; bring the link up or add a route (see `ip route get 10.8.2.2`)";
         assert_named(&lan, "ip route add blackhole 10.8.2.2", no_route, "ip route del 10.8.2.2", local_status);
 
         let restore = "ip addr add 10.8.1.2/24 dev eth0; ip route add 10.8.0.0/16 dev eth0";
@@ -171,7 +171,8 @@ fn load_names_the_missing_route_of_its_own_host() {
         for route in ["10.8.3.2", "10.8.0.0/22"] {
             router(&format!("ip route add unreachable {route}"));
             let printed = printed_elsewhere(&lan, load);
-            assert!(printed.contains("this host refuses to send") && printed.contains("it has no route"), "{printed}");
+            assert!(printed.contains("this host refuses to send"), "{printed}");
+            assert!(printed.contains("there is no route"), "{printed}");
         }
     });
 }

@@ -102,8 +102,8 @@ fn a_key_step_takes_the_status_from_a_pipe_where_no_server_can_be_reached() {
         }
     };
     step("key add", b"", 0, "added");
-    step("key switch", b"", 69, "add --stdin");
-    step("key switch --stdin", b"", 2, "the input has 0 reports");
+    step("key switch", b"", 69, "into this command with --stdin");
+    step("key switch --stdin", b"", 2, "the input has 0 JSON objects");
     step("key switch --stdin", b"orders", 2, "not JSON");
     step("key switch --stdin", &status(), 1, "does not accept the new key yet");
     roll_out("next");

@@ -374,7 +374,7 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
     says(&cluster, &["tx", &unknown], 1, &[&unknown, "no record"]);
     says(&cluster, &["participant", "77"], 1, &["participant 77 is unknown"]);
     says(&cluster, &["participant", "5", "--from", "9"], 1, &["--from 9", "has only reached sequence number 4"]);
-    says(&cluster, &["stream", "--from", "6"], 1, &["--from 6", "has only reached order number 4", "next is 5"]);
+    says(&cluster, &["stream", "--from", "6"], 1, &["--from 6", "has only reached order number 4", "--from 5 or"]);
     for (args, words) in [
         (&["stream", "--from", "0"][..], "allowed: a whole number from 1"),
         (&["stream", "--limit", "0"], "allowed: a whole number from 1 to"),
@@ -382,7 +382,7 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
         (&["stream", "--from", "-3"], "-3"),
         (&["tx", "12"], "32 hexadecimal digits"),
         (&["participant", "4294967296"], "allowed: a whole number from 0 to 4294967295"),
-        (&["stream", "--server", "2"], "--server 2: the cluster has servers 1 to 1"),
+        (&["stream", "--server", "2"], "--server 2: no such server; the highest id is 1"),
         (&["stream", "--server", "0"], "a server id from 1"),
         (&["tx", &unknown, "--follow"], "--follow"),
     ] {

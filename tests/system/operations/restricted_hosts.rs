@@ -20,10 +20,10 @@ fn without_io_uring_the_cause_and_the_fix_are_reported() {
 #[test]
 fn what_a_sandbox_refuses_is_done_without_and_logged_once() {
     for (call, errno, words) in [
-        (libc::SYS_setsockopt, libc::EOPNOTSUPP, "refuses IP_MTU_DISCOVER"),
-        (libc::SYS_getsockopt, libc::ENOPROTOOPT, "refuses SO_RCVBUF"),
-        (libc::SYS_fallocate, libc::EPERM, "refuses fallocate"),
-        (libc::SYS_statfs, libc::ENOSYS, "refuses statfs"),
+        (libc::SYS_setsockopt, libc::EOPNOTSUPP, "does not allow IP_MTU_DISCOVER"),
+        (libc::SYS_getsockopt, libc::ENOPROTOOPT, "does not allow SO_RCVBUF"),
+        (libc::SYS_fallocate, libc::EPERM, "does not allow fallocate"),
+        (libc::SYS_statfs, libc::ENOSYS, "does not allow statfs"),
         (libc::SYS_fchmod, libc::EPERM, "ready: instance"),
     ] {
         let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop", "journal.on=true"]);
@@ -45,7 +45,7 @@ fn without_direct_writes_the_journal_goes_through_the_page_cache() {
     cluster.spawn_by(server, 1, &[]);
     cluster.wait_log(1, "ready: instance");
     send(&mut connect(&cluster, "local"), 1, 2, 500).unwrap();
-    cluster.wait_log(1, "refuses O_DIRECT");
+    cluster.wait_log(1, "does not allow O_DIRECT");
     cluster.kill_all();
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "ready: instance");

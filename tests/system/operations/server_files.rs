@@ -78,11 +78,11 @@ fn a_server_that_cannot_write_its_files_again_goes_on_and_retries() {
     fs::remove_dir_all(&dir).unwrap();
     fs::write(&dir, "in the way").unwrap();
     cluster.signal(1, "-CONT");
-    cluster.wait_log(1, "cannot rewrite a removed or damaged file yet");
+    cluster.wait_log(1, "cannot rewrite a missing or damaged file");
     keep_checking(Span::millis(1_200), || order(&cluster));
     fs::remove_file(&dir).unwrap();
     cluster.wait_log(1, RESTORED);
-    assert_eq!(cluster.log(1).matches("cannot rewrite a removed or damaged file yet").count(), 1);
+    assert_eq!(cluster.log(1).matches("cannot rewrite a missing or damaged file").count(), 1);
 }
 
 /// What logrotate does with `copytruncate`, with `create`, and with `nocreate`.

@@ -42,7 +42,7 @@ fn one_worker_takes_all_roles() {
     assert_eq!(rows(&log, "order"), [["order-1", "0", "normal"]], "{log}");
     assert_eq!(rows(&log, "ingress"), [["order-1", "0", "normal"]], "{log}");
     assert_eq!(rows(&log, "house").len(), 1, "{log}");
-    assert!(log.contains("buffers 4096 + 4096 KiB") && log.contains("to order 1024"), "{log}");
+    assert!(log.contains("buffers 4096 + 4096 KiB") && log.contains("1024 to the `order` role"), "{log}");
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn a_failover_keeps_what_was_acknowledged_and_a_returning_first_site_is_reported
     site.cluster.kill_all();
     site.expect("for n in 1 2 3; do mv state-$n old-$n; done", 0, "");
     let restore = "ordain restore standby --yes $ID --out successor";
-    site.expect(restore, 1, "in use by its follower");
+    site.expect(restore, 1, "in use by `ordain backup --follow");
     // Its process is killed.
     drop(follower);
     let said = site.expect(restore, 0, "standby is marked as ended");
@@ -228,7 +228,7 @@ fn mistakes_get_an_error_and_change_nothing() {
 
     let before = contents(&site.path("standby"));
     assert_eq!(drill(&site, "standby"), 5);
-    site.expect("ordain restore standby --drill --yes $ID", 2, "--drill needs another cluster key");
+    site.expect("ordain restore standby --drill --yes $ID", 2, "--drill needs a different cluster key");
     site.expect(&format!("{FOLLOW} --quota 64KiB"), 2, "136 KiB or more");
     site.expect("ordain backup standby --follow site-c", 2, "use --follow site-b");
     site.expect(&format!("{FOLLOW} --size 100KiB"), 2, "1 MiB or more");
@@ -238,7 +238,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     site.expect("ordain backup second --follow site-c --timeout 60s --quota 1GiB", 2, "ledger.backlog");
     site.expect("mkdir plain && ordain backup plain --timeout 60s", 0, "");
     site.expect("ordain backup plain --follow site-d", 2, "a directory of its own");
-    site.expect("ordain restore plain --drill", 2, "none of the sources is one");
+    site.expect("ordain restore plain --drill", 2, "none of the sources is a standby's directory");
 
     site.lose(&[1]);
     site.start_all();
@@ -280,7 +280,7 @@ fn a_dead_follower_is_dropped_and_comes_back_with_a_new_backup() {
     }
     assert_eq!(cursor(&site.cluster), None);
     let mut follower = ready(&site.cluster, "");
-    follower.wait_log("were missing");
+    follower.wait_log("had a gap after the last backup");
     follower.wait_acked(&site.cluster, 1_200);
     follower.stop();
     assert_eq!(drill(&site, "standby"), 1_200);

@@ -73,7 +73,7 @@ fn a_restore_names_an_archive_beyond_its_cut_and_takes_the_times_that_it_prints(
     site.stop();
     site.expect("restore copies", 2, "continues past the restore point, to number 12");
     let restore = format!("restore copies {} --to", site.archive(1));
-    let shown = site.expect(&format!("{restore} 11"), 2, "the first one lost is number 12");
+    let shown = site.expect(&format!("{restore} 11"), 2, "the first transaction lost is number 12");
     for number in [11, 12] {
         let time = shown.split_once(&format!("number {number} at ")).unwrap().1.split_whitespace().next().unwrap();
         site.expect(&format!("{restore} {time}"), 2, &format!("cut      number {number},"));

@@ -48,7 +48,7 @@ fn hosts_that_hear_the_successor_are_retired() {
     }
     assert_eq!(site.send(7..=7), [7]);
     site.stop_all();
-    site.expect("ordain install-successor successor --retire", 1, "has the state of the successor");
+    site.expect("ordain install-successor successor --retire", 1, "already has the restored state");
 
     site.expect("rm -r state-*; for n in 1 2 3; do mv old-$n state-$n; done; mv old.toml ordain.toml", 0, "");
     assert_old_site_orders_nothing(&mut site);
@@ -61,7 +61,7 @@ fn hosts_that_are_cut_off_and_do_not_have_the_new_addresses_are_retired() {
         for id in [1, 2, 3, 3] {
             let install = format!("ordain install-successor successor --id {id} --config new.toml");
             let said = site.expect(&install, 0, &format!("server {id} is retired"));
-            assert!(said.contains(&format!("runs server {id} elsewhere, at 198.51.100.{id}")), "{said}");
+            assert!(said.contains(&format!("runs server {id} at 198.51.100.{id}")), "{said}");
         }
         site.expect("ordain journal export state-1/journal/aside-* --json", 0, "\"order\":1,");
         assert_old_site_orders_nothing(&mut site);

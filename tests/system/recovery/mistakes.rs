@@ -15,7 +15,7 @@ fn a_backup_needs_the_cluster_key_and_replaces_no_file() {
     let refused = reader.backup(Pace::Gentle, |_| panic!("a client got rows"));
     assert!(matches!(refused, Err(Incomplete::Query(QueryError::Refused(..)))), "{refused:?}");
 
-    site.expect("ordain backup file --timeout 60s && stat -c %a file", 0, "with 50 records, from server 1\n600");
+    site.expect("ordain backup file --timeout 60s && stat -c %a file", 0, "with 50 transactions, from server 1\n600");
     site.expect("ordain backup file", 2, "exists");
     site.expect("ordain backup missing/file --timeout 60s", 2, "no such file or directory");
     let exported = site.expect("ordain journal export file --json 2> /dev/null", 0, "\"participant\":1,");
@@ -54,7 +54,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.expect(
         &format!("ordain participant ack 1 1 --instance {parent}"),
         1,
-        &format!("The restore kept instance {parent} up to order number 10"),
+        "The restore kept the transactions up to order number 10",
     );
 
     site.lose(&[3]);
@@ -87,13 +87,13 @@ fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
     site.start_all();
     site.send(1..=1);
     site.cluster.kill_all();
-    site.expect("ordain restore next --id 1", 1, "The parent instance has run since");
+    site.expect("ordain restore next --id 1", 1, "The original cluster has run since");
     site.start_all();
     assert_eq!(site.send(2..=2), [2]);
     site.stop_all();
     site.expect("ordain restore copy --lossless --yes $ID", 1, "an old copy");
-    site.expect("rm state-1/lineage && ordain restore copy --lossless --yes $ID", 1, "parent instance has run since");
-    site.expect("ordain restore early", 2, "state-1/journal goes beyond the cut");
+    site.expect("rm state-1/lineage && ordain restore copy --lossless --yes $ID", 1, "original cluster has run since");
+    site.expect("ordain restore early", 2, "state-1/journal continues past the restore point");
     site.expect("ordain restore early --yes 00000000000000aa", 2, "--yes names 00000000000000aa, but");
     site.expect("ordain restore early --yes 00000000000000aa", 2, &format!("add --yes {}", site.instance));
 }

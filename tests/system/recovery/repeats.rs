@@ -20,7 +20,7 @@ fn restored() -> Site {
 #[test]
 fn any_one_trace_of_an_install_keeps_it_from_being_made_again() {
     let mut site = restored();
-    site.expect("ordain install-successor early", 2, "this is a backup, not a successor's file");
+    site.expect("ordain install-successor early", 2, "this is a backup, which must be restored");
     site.expect("rm state-1/instance && ordain new-instance", 2, &format!("--yes {}", site.instance));
     site.expect("ordain install-successor next && test -f state-1/instance", 0, "server 1 is ready");
     let traces = ["next.installed", ".ordain.installed", "state-1/installed", "state-1/lineage", "state-1/instance"];

@@ -47,7 +47,7 @@ fn two_of_three_disks_are_lost() {
     site.follow("Start the successor");
     assert_eq!(site.send(29..=32), [29, 30, 31, 32]);
     receive(&mut feed, 11..=32);
-    site.repeat("ordain status --details | grep 'parent .*, up to order number 30'");
+    site.repeat("ordain status --details | grep 'restored .*, up to order number 30'");
     site.expect("ordain journal check state-1/journal/aside-*", 0, "intact");
 }
 

@@ -80,9 +80,9 @@ fn a_restore_keeps_revocations_and_names_the_records_that_it_drops() {
     site.expect(
         "cp -p old.key cluster.key && ordain restore file --set ledger.retain_data=4KiB",
         2,
-        "from number 1 to 28,",
+        "of transactions 1 to 28,",
     );
-    let said = site.expect("ordain restore file --yes $ID", 0, "is missing the revocations of billing");
+    let said = site.expect("ordain restore file --yes $ID", 0, "does not list these keys as revoked: billing");
     assert!(!said.contains("dropped"), "{said}");
     site.start_all();
     site.expect("ordain order --participants 1 --key billing.key --timeout 1s", 69, "");
@@ -113,7 +113,7 @@ fn a_retry_whose_id_is_forgotten_is_not_told_that_it_has_no_place() {
     let old = site.client().retry_token().unwrap();
     site.send(1..=1_100);
     let recent = site.client().retry_token().unwrap();
-    site.expect("ordain backup file --timeout 60s", 0, "with 1000 records");
+    site.expect("ordain backup file --timeout 60s", 0, "with 1000 transactions");
     site.lose(&[1]);
     site.expect("ordain restore file --yes $ID", 0, "");
     site.start_all();
@@ -207,6 +207,6 @@ fn no_start_restore_or_copy_takes_a_failed_read_for_a_missing_file() {
     site.stop_all();
     let oldest = format!("$(ls {archive}/*.archive | head -1)");
     let copy = failing("pread64", &oldest, &format!("ordain journal copy {archive} copy"));
-    site.expect(&copy, 2, "The files that can be read were copied");
+    site.expect(&copy, 2, "All readable files were copied");
     site.expect("ordain journal export copy --json", 0, "\"order\":4");
 }

@@ -42,7 +42,7 @@ fn the_commands_set_up_a_standby_rehearse_fail_over_and_turn_the_sites_around() 
         Err(SubscriptionError::Silent { .. }) => None,
         told => Some(told.unwrap_err()),
     });
-    assert!(reason.to_string().contains("After a failover, remove the option"), "{reason}");
+    assert!(reason.to_string().contains("If you have failed over, remove the option"), "{reason}");
     second.follow("Remove the lost cursors");
     second.follow("Move the participants");
     assert_eq!(send(&second, 4), 4);

@@ -30,7 +30,7 @@ fn the_cluster_key_is_changed_under_load_without_a_restart() {
 
     expect(&cluster, "key add", 0, "reload each server");
     cluster.signal(1, "-HUP");
-    expect(&cluster, "status --check", 0, "rollout is in progress, and has yet to reach server 2, server 3");
+    expect(&cluster, "status --check", 0, "rollout is in progress, and has not yet reached server 2, server 3");
     old.assert_served();
     for id in cluster.ids() {
         cluster.signal(id, "-HUP");
@@ -170,7 +170,7 @@ fn a_skipped_step_is_refused_and_a_server_that_missed_all_catches_up() {
     reload(&cluster, 1, "", 1, "would cut this server off from server 3");
     reload(&cluster, 1, " --force", 0, "keys reloaded");
     reload(&cluster, 2, " --force", 0, "keys reloaded");
-    expect(&cluster, "status --check", 1, "have diverged");
+    expect(&cluster, "status --check", 1, "have conflicting");
     cluster.signal(3, "-HUP");
     expect(&cluster, "status --check", 0, "any one server may be stopped");
 }
@@ -183,12 +183,12 @@ fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     let checks = ["status --check".to_owned(), format!("status --check {REMOTE}")];
     let check = |status, text| checks.iter().for_each(|words| expect(&cluster, words, status, text));
     expect(&cluster, "key revoke a --force", 0, "");
-    check(0, "has yet to reach server 1, server 2, server 3");
+    check(0, "has not yet reached server 1, server 2, server 3");
     reload(&cluster, 1, "", 0, "");
-    check(0, "has yet to reach server 2, server 3");
+    check(0, "has not yet reached server 2, server 3");
     expect(&cluster, "key revoke b --force --set key=two.key", 0, "");
     reload(&cluster, 2, " --set key=two.key", 0, "");
-    check(1, "the revocations of server 1 and of server 2 have diverged");
+    check(1, "server 1 and server 2 have conflicting revocations");
     expect(&cluster, "key revoke b --force", 0, "");
     expect(&cluster, "key reload", 0, "");
     wait_status(&cluster, 1, |one| one["keys"]["digest"] == of(&cluster, 2)["keys"]["digest"]);
@@ -197,7 +197,7 @@ fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     expect(&cluster, "key add --set key=two.key", 0, "");
     reload(&cluster, 3, " --set key=two.key", 0, "");
     expect(&cluster, "key add", 0, "");
-    check(1, "the keys of server 3 and of this host's key file have diverged");
+    check(1, "server 3 and this host's key file have conflicting keys");
 }
 
 #[ignore = "long"]

@@ -23,7 +23,7 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
     expect(&cluster, "keygen --client billing old", 0, "");
     let old = load(&cluster, "old");
 
-    expect(&cluster, "key switch", 2, "`ordain key add` starts one");
+    expect(&cluster, "key switch", 2, "to begin, run `ordain key add`");
     expect(&cluster, "key add", 0, "added a new key");
     restart(&mut cluster, &[1, 2]);
     old.assert_served();

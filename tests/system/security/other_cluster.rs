@@ -129,7 +129,7 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
     assert_said(
         &two.run_remote("order --participants 1 --timeout 1s"),
         69,
-        "no majority of the servers reports the same instance",
+        "no quorum, because too few servers report the same instance id",
     );
     assert_said(&two.run_remote("query stream --timeout 1s"), 69, "--instance");
     assert_said(&two.run_remote(&format!("query stream --json --instance {own}")), 0, "\"order\":8,");
@@ -155,7 +155,7 @@ fn host_that_remembers_its_instance_notices_a_majority_of_foreign_servers() {
     let port = |cluster: &Cluster| format!("client_port = {}", cluster.client_address(2).port());
     let text = fs::read_to_string(two.own.config()).unwrap().replace(&port(&two.own), &port(&two.other));
     fs::write(two.own.config(), text).unwrap();
-    let disagreement = format!("reports instance {other}, but the server on this host last belonged to {own}");
+    let disagreement = format!("reports instance {other}, but the server on this host last ran instance {own}");
     assert_said(&two.run("stop --all"), 1, &disagreement);
     assert_said(&two.run(&format!("query stream --json --instance {own}")), 0, "\"order\":1,");
     two.assert_other_is_untouched();

@@ -101,7 +101,7 @@ fn a_reader_is_told_if_it_may_not_see_the_standby_with_past_release() {
     releases::only(releases::SEVENTH, |program| {
         let restricted = Cluster::start_by(program, 3, &[SMALL, STEADY, "read.allowed=shard=1"]);
         let error = read_behind_a_standby(&restricted).unwrap_err();
-        assert!(error.to_string().contains("upgrade the servers, or grant that right"), "{error}");
+        assert!(error.to_string().contains("Upgrade the servers to 0.1.5 or later, or grant the key `all`"), "{error}");
         let open = Cluster::start_by(program, 3, &[SMALL, STEADY]);
         assert_eq!(read_behind_a_standby(&open).unwrap(), 1);
     });
@@ -146,7 +146,7 @@ fn a_server_with_an_empty_disk_and_an_older_key_file_learns_the_revocation() {
     copy(&cluster, "cluster.key.previous", "cluster.old");
     cluster.kill(3);
     cluster.spawn(3, &["key=cluster.old", "state_dir=empty-{id}"]);
-    cluster.wait_log(3, "this server now enforces them too");
+    cluster.wait_log(3, "this server now enforces those revocations too");
     cluster.wait_log(3, "keys reloaded");
     assert_refused(&cluster, "stolen");
     wait_until("the check to fail for the key file", || {
@@ -189,7 +189,7 @@ fn a_host_that_was_forgotten_is_named() {
         expect(&cluster, &format!("key reload --pid {}", cluster.pid(id)), 0, "");
     }
     for words in ["status --check".to_owned(), format!("status --check {REMOTE}")] {
-        expect(&cluster, &words, 0, "the rights of server 3 differ from those of server 1, in write.allowed, read");
+        expect(&cluster, &words, 0, "rights on server 3 differ from those on server 1 (see write.allowed, read");
     }
     cluster.kill(3);
     cluster.spawn(3, &["key=cluster.key.previous", "state_dir=empty-{id}"]);

@@ -157,7 +157,7 @@ fn shards_that_commit_together_refuse_a_later_starting_time() {
     connect(&cluster, "alice").call(tx_id(1), &BOTH, b"pay").unwrap();
     drop(one);
     let later = open(&cluster, ONE, "one", &disk).together(&BOTH, Timestamp::new(u64::MAX)).unwrap();
-    assert!(run(later, deposit).stopped().to_string().contains("keep the starting time"));
+    assert!(run(later, deposit).stopped().to_string().contains("Keep the original starting time"));
 }
 
 #[test]

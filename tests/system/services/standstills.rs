@@ -41,7 +41,7 @@ fn a_dead_shard_fails_the_check_and_is_named_but_holds_up_no_restart() {
 
     await_line(
         &cluster,
-        "service 1 waits at its call 2 ",
+        "service 1 is waiting at call 2 ",
         "the vote of service 2: no replica of service 2 is listening",
     );
     let words =
@@ -62,7 +62,7 @@ fn a_dead_shard_fails_the_check_and_is_named_but_holds_up_no_restart() {
 
     let _two = start_shard(&cluster, TWO, "two", &disk);
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
-    assert!(!list(&cluster, "").contains("waits"));
+    assert!(!list(&cluster, "").contains("is waiting"));
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn the_list_has_a_row_for_each_replica_and_points_to_a_function_that_hangs() {
     connect(&cluster, "alice").send(tx_id(1), &[ONE], b"1").unwrap();
     await_line(
         &cluster,
-        "service 1 waits at its call 1 ",
-        "its own vote: if the service's function is hung, the replicas' logs say how to fail the call",
+        "service 1 is waiting at call 1 ",
+        "the service's own vote: if the service's function is hung, the replicas' logs say how to fail the call",
     );
     drop(release);
 }
@@ -118,7 +118,7 @@ fn a_dead_replica_that_fills_the_votes_is_named_and_then_dropped() {
     }
     await_line(
         &cluster,
-        "service 1 waits",
+        "service 1 is waiting",
         "out of space for votes, because its replica dead has not acknowledged the earlier votes",
     );
 

@@ -172,9 +172,9 @@ static void outcomes_are_given_and_awaited(ordain_client *client) {
     CHECK(outcome->id == first && !outcome->error && outcome->data_len == 4);
     OK(ordain_await_outcome(outcomes, asked, id, 3, 60000, &outcome, &error));
     CHECK(!std::memcmp(outcome->data, "paid", 4));
-    FAILS(ordain_await_outcome(outcomes, asked, id, 4, 10, &outcome, &error), ORDAIN_TIMEOUT, "keeps its place");
+    FAILS(ordain_await_outcome(outcomes, asked, id, 4, 10, &outcome, &error), ORDAIN_TIMEOUT, "already ordered");
     FAILS(ordain_give_outcome(outcomes, own, 4, own, SIZE_MAX, &error), ORDAIN_DATA_TOO_LONG, "at most 1024");
-    INVALID(ordain_give_outcome(outcomes, "", 4, nullptr, 0, &error), "not a ticket");
+    INVALID(ordain_give_outcome(outcomes, "", 4, nullptr, 0, &error), "ticket is invalid");
     const std::string longest(ORDAIN_OUTCOME_MAX, 'x');
     OK(ordain_give_outcome(outcomes, own, 0, longest.data(), longest.size(), &error));
     FAILS(ordain_await_outcome(outcomes, asked, id, 0, 0, &outcome, &error), ORDAIN_DATA_TOO_LONG,

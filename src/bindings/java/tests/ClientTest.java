@@ -160,8 +160,8 @@ public final class ClientTest {
             responder.give(tx.ticket(), 255, paid);
             responder.give(tx.ticket(), 0, NONE);
             check(Arrays.equals(outcome.join(), paid) && asker.await(ticket, 560, 0, LONG).length == 0);
-            fails(ErrorCode.TIMEOUT, "keeps its place", () -> asker.await(ticket, 560, 1, Duration.ofMillis(10)));
-            invalid("can only ask", () -> asker.give(ticket, 0, paid));
+            fails(ErrorCode.TIMEOUT, "already ordered", () -> asker.await(ticket, 560, 1, Duration.ofMillis(10)));
+            invalid("can only request", () -> asker.give(ticket, 0, paid));
             invalid("number", () -> responder.give(ticket, 256, paid));
             Thread.currentThread().interrupt();
             fails(ErrorCode.INTERRUPTED, "", () -> asker.await(ticket, 560, 1, LONG));

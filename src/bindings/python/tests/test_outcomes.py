@@ -20,14 +20,14 @@ def test_threads_wait_and_answer_through_the_loss_of_a_server(cluster):
         outcomes.give(tx.ticket, b"")
         outcomes.give_all([(tx.ticket, bytearray(1024))], number=1)
         assert [wait.result(60) for wait in waits[:2]] == [b"", bytes(1024)]
-        with pytest.raises(ordain.OrdainTimeoutError, match="keeps its place"):
+        with pytest.raises(ordain.OrdainTimeoutError, match="already ordered"):
             outcomes.wait(place.ticket, 1, number=9, timeout=0.05)
         for words, call in [
-            ("not a ticket", lambda: outcomes.wait(place.ticket[:-1], 1)),
+            ("ticket is invalid", lambda: outcomes.wait(place.ticket[:-1], 1)),
             ("not in this transaction", lambda: outcomes.wait(place.ticket, 2)),
             ("out of range", lambda: outcomes.give(tx.ticket, b"", number=256)),
             ("1025 bytes", lambda: outcomes.give(tx.ticket, bytes(1025))),
-            ("different bytes", lambda: outcomes.give(tx.ticket, b"changed")),
+            ("different result", lambda: outcomes.give(tx.ticket, b"changed")),
         ]:
             with pytest.raises(ordain.InvalidArgumentError, match=words):
                 call()

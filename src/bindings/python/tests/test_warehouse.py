@@ -187,7 +187,7 @@ def test_after_a_restore_a_replica_stops_with_the_cut_and_goes_on_from_an_earlie
             shutil.rmtree(state)
         cluster.run("restore", tmp_path / "backup", "--yes", instance)
         site.start_servers([1, 2, 3])
-        cut = int(re.search(rb"the cut at order number (\d+)", site.replicas.pop("a").communicate()[1])[1])
+        cut = int(re.search(rb"order number (\d+) of instance", site.replicas.pop("a").communicate()[1])[1])
         # Votes have order numbers too.
         with contextlib.closing(site.open("a")) as db:
             orders = [order for (order,) in db.execute("SELECT order_no FROM ordain_results ORDER BY order_no")]

@@ -86,7 +86,8 @@ fn the_way_back_from_a_time_that_is_ahead_begins_with_the_upgrade() {
         report
     };
     let (status, line) = said(&[1, 2, 3].map(ahead));
-    let end = "4.0 hours, until they match the wall clocks. For the reset to work, first upgrade server 3";
+    let end = "4.0 hours, until they match the wall clocks. Upgrade server 3 before you reset cluster time, or the \
+               reset will not work";
     assert!(status == Status::Done && line.ends_with(end), "{line}");
 }
 
@@ -94,7 +95,7 @@ fn the_way_back_from_a_time_that_is_ahead_begins_with_the_upgrade() {
 fn without_failure_handling_no_server_is_said_to_be_behind() {
     let off = |id| Report { insurance: Some("off"), safe_to_stop: Some(false), ..up(id, "member") };
     let (status, line) = said(&[1, 2, 3].map(off));
-    assert!(status == Status::No && line.contains("insurance.mode is off at servers 1, 2, 3"), "{line}");
+    assert!(status == Status::No && line.contains("insurance.mode is off on servers 1, 2, 3"), "{line}");
 }
 
 #[test]
@@ -116,7 +117,7 @@ fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
     let (status, line) = with(Some(GivenUp::Speed));
     assert!(status == Status::Done && line.contains("the cluster is slowing down"), "{line}");
     let (status, line) = with(Some(GivenUp::SpareVote));
-    assert!(status == Status::No && line.contains("cannot tolerate another failure: do not stop another"), "{line}");
+    assert!(status == Status::No && line.contains("cannot tolerate another failure. Do not stop any"), "{line}");
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn nobody_is_called_dead_where_all_are_silent() {
 fn a_server_that_others_hear_is_not_called_dead() {
     let silent = Report::unavailable(3, 3, "no_answer");
     let (status, line) = said(&[up(1, "member"), up(2, "member"), silent]);
-    assert!(status == Status::No && line.contains("does not answer this host, though server 1 hears it"), "{line}");
+    assert!(status == Status::No && line.contains("does not answer this host, but server 1 can reach it"), "{line}");
     let moved = line.find("current address");
     let firewall = line.find("firewall");
     assert!(moved.is_some() && moved < firewall, "{line}");
@@ -430,11 +431,11 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         ),
         (
             vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],
-            "server 3. If no other server joins, the majority will continue on its own in 18.0 s",
+            "server 3. If no other server joins, the running servers will resume ordering in 18.0 s",
         ),
         (
             vec![heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)],
-            "server 3. Because journal.patience = never, the majority will never continue on its own",
+            "server 3. The running servers will wait indefinitely, because journal.patience = never",
         ),
         (
             (1..=3).map(|id| heir(id, None, limit)).collect(),
@@ -476,9 +477,9 @@ fn a_silent_server_gets_only_a_cause_that_its_peers_have_seen() {
     };
     for (line, words, names_key) in [
         (line(5e3, "house", "peer_left"), "server 3 was stopped, and has not rejoined: start it again", false),
-        (line(5e3, "house", "other"), "server 3 does not answer: no other server hears it either", false),
-        (line(5e3, "order", "peer_unverified"), "Server 1 could not verify", true),
-        (line(3.0, "house", "peer_left"), "server 3 does not answer: another server hears it, so it is running", false),
+        (line(5e3, "house", "other"), "server 3 does not answer: its peers receive nothing from it either", false),
+        (line(5e3, "order", "peer_unverified"), "server 1 could not authenticate", true),
+        (line(3.0, "house", "peer_left"), "server 3 does not answer: it is running, because a peer still", false),
     ] {
         assert!(line.contains(words) && line.contains("cluster key") == names_key, "{line}");
     }

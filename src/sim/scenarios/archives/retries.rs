@@ -548,7 +548,7 @@ fn a_late_retry_at_a_gap_that_may_be_filled_stays_undecided() {
             let is_undecided = matches!(told, Err(SendError::Order(OrderError::Deadline(None))));
             hold!(is_undecided, "R-LATE", "a retry that has a place is told {told:?}");
             assert!(
-                warnings.len() == 1 && warnings[0].contains("have a gap in the period since its retry token"),
+                warnings.len() == 1 && warnings[0].contains("retry token was issued, but part of that history"),
                 "{warnings:?}"
             );
 

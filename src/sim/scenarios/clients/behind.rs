@@ -181,7 +181,7 @@ fn a_subscriber_is_told_why_it_is_withheld() {
         }
     };
     let missing = cluster.call(why);
-    assert!(missing.contains("site-b, but the cluster has no cursor of that name. After a failover"), "{missing}");
+    assert!(missing.contains("site-b is not registered with the cluster. If you have failed over"), "{missing}");
     assert!(missing.contains("remove the option"), "{missing}");
     add_standby(&mut cluster, 2);
     let stalled = cluster.call(why);

@@ -138,7 +138,7 @@ fn s171_old_copies_whose_lineages_cannot_be_read() {
 
 #[test]
 fn s171_old_copies_on_a_host_with_a_later_journal() {
-    old_copies(Fix::HeedLaterJournal, "The parent instance has run since", |restore, current, _| {
+    old_copies(Fix::HeedLaterJournal, "The original cluster has run since", |restore, current, _| {
         restore.state_dirs_on_host = vec![StateDir { lineage: Ok(None), ..current[0].clone() }];
     });
 }
@@ -203,7 +203,7 @@ fn s171_the_archive_has_a_hole_before_the_point() {
         world.stop()?;
         let restore =
             Restore { request: to(last), backups: vec![backup], archive: Some(archive), ..Restore::default() };
-        world.must_refuse(&restore, &format!("is missing numbers {hole} to {hole}"))?;
+        world.must_refuse(&restore, &format!("is missing transactions {hole} to {hole}"))?;
         world.must_restore(&Restore { request: to(hole - 1), ..restore }).map(drop)
     });
     assert_says(&broken, "a restore to number");
@@ -278,7 +278,7 @@ fn s172_the_receipts_cannot_be_read() {
 
 #[test]
 fn s172_only_instance_files_are_left() {
-    second_install(Fix::HeedOwnFiles, "has been in instance", |install, old| {
+    second_install(Fix::HeedOwnFiles, "was already a member of instance", |install, old| {
         for (target, old) in install.targets.iter_mut().zip(old) {
             target.named = old.named;
         }
