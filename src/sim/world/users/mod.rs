@@ -216,7 +216,7 @@ impl World {
         for index in 0..self.users.all.len() {
             let Some(user) = &mut self.users.all[index] else { continue };
             if is_marathon && let Program::Sender(sender) = &mut user.program {
-                sender.limit_uncalled(&mut self.workload);
+                sender.limit_due(&mut self.workload);
             }
             let was_away = user.process.away_until > self.now;
             user.process.away_until = 0;

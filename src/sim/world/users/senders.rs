@@ -25,9 +25,10 @@ use crate::{Mode, STANDS};
 /// How long a sender waits after `SessionsFull`, as the servers advise. No session expires sooner, and each refusal is an
 /// entry of the order.
 const SESSIONS_FULL_NS: u64 = 1_000_000_000;
-/// How many requests a sender may have left to begin when a marathon's faults end. With 8 in flight and 10 ms for each
-/// round trip, it needs less than half of the time that it has from then on.
-const UNCALLED_MAX: usize = 1_024;
+/// How many requests a sender may have left to submit when a marathon's faults end, retries included. With 8 in flight
+/// and 10 ms for each round, it needs less than half of the time that it has from then on. The other half is for a
+/// sender in order, which submits a request again if one ahead of it has expired.
+const DUE_MAX: usize = 1_024;
 
 /// A Tx host.
 #[derive(Default)]
@@ -69,11 +70,13 @@ impl Sender {
         self.due.is_empty() && self.calls.is_empty()
     }
 
-    /// Leaves out the last requests that it has never submitted, down to [`UNCALLED_MAX`]. A long outage can leave it
-    /// more than a healthy cluster would answer in time.
-    pub(super) fn limit_uncalled(&mut self, workload: &mut Workload) {
-        let uncalled = self.due.iter().filter(|(_, ask)| workload.asks[*ask].tries == 0);
-        let excess: Vec<_> = uncalled.skip(UNCALLED_MAX).copied().collect();
+    /// Leaves out requests that wait to be submitted, down to [`DUE_MAX`]. A long outage can leave it more than a
+    /// healthy cluster would answer in time, and all may be retries, since a sender in order fails many calls at once.
+    pub(super) fn limit_due(&mut self, workload: &mut Workload) {
+        let mut due: Vec<_> = self.due.iter().copied().collect();
+        // Retries are kept first, because their results show what became of the attempts amid the faults.
+        due.sort_by_key(|(_, ask)| workload.asks[*ask].tries == 0);
+        let excess = due.into_iter().skip(DUE_MAX);
         for (at, ask) in excess {
             self.due.remove(&(at, ask));
             workload.finish(ask);
@@ -459,5 +462,31 @@ impl World {
     /// How long a user waits before it repeats a call that has failed so many times.
     pub(super) fn retry_pause(&mut self, tries: u32) -> u64 {
         (self.rng.u64(500_000..2_500_000) << tries.min(5)) + self.distances.trips(1) + self.retry_delay_for_slow_disks()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DUE_MAX, Sender, Workload};
+
+    /// Limits a sender whose retries are due after its new requests. Returns how many of each it has left.
+    fn left_of(new: usize, retries: usize) -> (usize, usize) {
+        let mut workload = Workload::of(&mut fastrand::Rng::with_seed(0), 1, new + retries, 1);
+        for ask in &mut workload.asks[new..] {
+            ask.tries = 1;
+        }
+        let mut sender = Sender { due: (0..new + retries).map(|ask| (0, ask)).collect(), ..Sender::default() };
+        sender.limit_due(&mut workload);
+        assert_eq!(workload.open, sender.due.len());
+        let new_left = sender.due.range(..(0, new)).count();
+        (new_left, sender.due.len() - new_left)
+    }
+
+    #[test]
+    fn retries_count_towards_a_senders_work_after_a_marathon_and_are_kept_first() {
+        assert_eq!(left_of(10, 20), (10, 20));
+        assert_eq!(left_of(DUE_MAX + 1, 0), (DUE_MAX, 0));
+        assert_eq!(left_of(DUE_MAX, 20), (DUE_MAX - 20, 20));
+        assert_eq!(left_of(10, DUE_MAX + 1), (0, DUE_MAX));
     }
 }
