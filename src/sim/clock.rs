@@ -64,6 +64,8 @@ pub(super) struct Clock {
     drift_ppm: i64,
     local_base: u64,
     local_ppm: i64,
+    /// How far the imposed time has fallen behind the wall clock before it took the true rate.
+    lost_ns: u64,
 }
 
 fn drifted(true_ns: u64, ppm: i64) -> u64 {
@@ -80,6 +82,7 @@ impl Clock {
             drift_ppm: rng.i64(-200..=200),
             local_base: rng.u64(0..1 << 40),
             local_ppm: rng.i64(-200..=200),
+            lost_ns: 0,
         }
     }
 
@@ -91,6 +94,16 @@ impl Clock {
     /// Sets the wall clock ahead by a little.
     pub(super) fn step_ahead(&mut self, rng: &mut fastrand::Rng) {
         self.offset_ns += rng.i64(1_000..10_000_000);
+    }
+
+    /// From this time on, a second of cluster time takes a second. The reading does not jump.
+    pub(super) fn take_true_rate(&mut self, true_ns: u64) {
+        if self.resolution.is_true() {
+            return;
+        }
+        let wall_ns = self.wall(true_ns).get();
+        self.lost_ns = wall_ns - wall_ns / self.resolution.unit_ns;
+        self.resolution.unit_ns = 1;
     }
 
     /// The wall clock at a true time.
@@ -109,7 +122,7 @@ impl Clock {
 
     /// The imposed cluster time and the local clock at a true time.
     pub(super) fn read(&self, true_ns: u64) -> Now {
-        let units = self.wall(true_ns).get() / self.resolution.unit_ns;
+        let units = self.wall(true_ns).get().saturating_sub(self.lost_ns) / self.resolution.unit_ns;
         let local = self.local_base + drifted(true_ns, self.local_ppm);
         let local = LocalTime::new(local);
         Now { clock: Timestamp::new(units - units % self.resolution.step), local, heard: local }
@@ -129,6 +142,22 @@ impl Clock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_counter_takes_the_true_rate_without_a_jump() {
+        const SECOND: u64 = 1_000_000_000;
+        let mut rng = fastrand::Rng::with_seed(7);
+        for unit_ns in [1, 10_000, 100_000] {
+            let mut clock = Clock::draw(&mut rng, Resolution { unit_ns, step: 1, is_synchronized: false });
+            for now in [SECOND, 2 * SECOND] {
+                let before = clock.read(now).clock;
+                clock.take_true_rate(now);
+                assert_eq!(clock.read(now).clock, before);
+                let passed = clock.read(now + SECOND).clock.since(before);
+                assert!(passed.get().abs_diff(SECOND) <= u64::from(DRIFT_PPM) * 1_000);
+            }
+        }
+    }
 
     #[test]
     fn a_deadline_has_passed_when_its_time_has_come() {

@@ -1,4 +1,8 @@
 //! The servers' timers for backlogs and archives. Each adds to a schedule's time only if it was seen to run.
+//!
+//! **Slow counters.** A full backlog's wait is measured in timestamps, so it would take hours by a clock that almost
+//! stands still. Such a clock is a fault. It outlasts the others for the sake of its ties, but only until a backlog
+//! waits.
 
 use ordain_protocol::replica::To;
 use ordain_types::SERVERS_MAX;
@@ -32,12 +36,18 @@ pub(in crate::world) struct Timers {
 
 impl World {
     /// After a step of a server: notes whether a backlog has waited, or a fetch has got no answer.
+    /// After the faults, a backlog that waits also gives slow counters the true rate.
     pub(super) fn watch_timers(&mut self, server: usize) {
         let timers = &mut self.timers;
         let waited = self.checks.model.tally.backlogs_waited;
         if waited > timers.backlogs_waited {
             timers.backlogs_waited = waited;
             timers.backlog_waited_at = Some(self.now);
+            if self.healed_at.is_some() {
+                for node in &mut self.servers {
+                    node.clock.take_true_rate(self.now);
+                }
+            }
         }
         if self.archives.is_none() {
             return;
