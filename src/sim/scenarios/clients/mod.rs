@@ -8,6 +8,7 @@ use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_types::{Fix, Mutated, OrderNo, Span};
 use ordain_wire::PAYLOAD_MIN;
+use ordain_wire::answer::AnswerHead;
 use ordain_wire::client::ToClient;
 use ordain_wire::records::Lookup;
 
@@ -22,23 +23,24 @@ const PAST_RECORDS: usize = 20;
 /// So many push the ids out too.
 const PAST_IDS: usize = 40;
 
-/// The order numbers of the answers among these datagrams.
-fn places_in(datagrams: &[Transit]) -> Vec<u64> {
-    let mut places = Vec::new();
+/// The answers among these datagrams.
+fn answers_in(datagrams: &[Transit]) -> Vec<AnswerHead> {
+    let mut answers = Vec::new();
     for message in datagrams.iter().flat_map(Transit::for_user) {
         match message {
-            ToClient::Answer(answer) => places.push(answer.head().order.get()),
+            ToClient::Answer(answer) => answers.push(answer.head()),
             ToClient::Answers(mut run) => {
-                places.extend(std::iter::from_fn(|| run.next_answer()).map(|answer| answer.head().order.get()));
+                answers.extend(std::iter::from_fn(|| run.next_answer()).map(|answer| answer.head()));
             }
             _ => {}
         }
     }
-    places
+    answers
 }
 
 /// A transaction is repeated without its token, when the ledger has only its id. The answer to that is lost. Before the
-/// client retransmits, the id is forgotten, and gets a second place. Returns the places that the copies are told.
+/// client retransmits, the id is forgotten, and gets a second place. Returns the places that the copies of that request
+/// are told. The client may also ask under a new request number, after which it ignores all answers to the old one.
 fn s277(mutation: Mutation) -> Vec<u64> {
     let mut cluster = Testbed::formed(Setup::of(&[AMPLE]), 1, mutation);
     let tx = cluster.new_tx();
@@ -50,8 +52,9 @@ fn s277(mutation: Mutation) -> Vec<u64> {
     let repeat = cluster.begin_attempt(tx, DATA, None);
     let user = repeat.user;
     cluster.lose(|datagram| datagram.tells(|message| matches!(message, ToClient::Answer(_) | ToClient::Refused(_))));
-    cluster.run_until("the first answer", |it| !places_in(&it.lost).is_empty());
-    let mut places = places_in(&cluster.lost);
+    cluster.run_until("the first answer", |it| !answers_in(&it.lost).is_empty());
+    let mut answers = answers_in(&cluster.lost);
+    let request = answers[0].request;
 
     cluster.lose(move |datagram| datagram.is_of_user(user));
     cluster.send(PAST_IDS);
@@ -61,10 +64,10 @@ fn s277(mutation: Mutation) -> Vec<u64> {
 
     cluster.arrived.clear();
     cluster.heal();
-    if let Err(error) = cluster.join(&repeat).result {
-        assert!(error.is_undecided(), "it is told that it has no place: {error}");
-    }
-    places.extend(places_in(&cluster.arrived));
+    assert_eq!(cluster.join(&repeat).result.unwrap(), 62, "that is the only place after its token");
+    answers.extend(answers_in(&cluster.arrived));
+    answers.retain(|answer| answer.request == request);
+    let mut places: Vec<_> = answers.iter().map(|answer| answer.order.get()).collect();
     places.dedup();
     places
 }
