@@ -48,6 +48,8 @@ pub enum Fix {
     BudgetPieces,
     /// A long request that needs a second attempt is no evidence of a narrow path.
     ForgiveLostPiece,
+    /// A refusal that any piece of long data brings does not show that the path carries the others.
+    DoubtPathAfterRefusedPiece,
     /// A client limits the bytes of long data that it has in flight at a server.
     LimitLongDataInFlight,
     /// A server keeps the pieces of long data from one attempt to the next.

@@ -15,7 +15,8 @@
 //! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
 //! does the same, as does one that may be the last before the deadline, or that the others wait for.
 //! **Long data** takes so many datagrams that ordinary loss often hits one. So only its third attempt is evidence
-//! (R-LONG-RETRY).
+//! (R-LONG-RETRY). Servers that do not take such data refuse it at any piece, even if only a short one arrives. That
+//! confirms no size, and a timeout before it suggests that a whole attempt was lost, which counts as a round.
 //! **A sender that keeps its order** retries only its oldest request, alone, and all that it sends behind a loss is
 //! wasted. So both sizes drop to the smallest as soon as a follower is lost a second time.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
@@ -153,17 +154,32 @@ impl PathMtu {
             }
             return;
         }
-        if !flight.was_cut || !self.is_new_round(flight) {
+        if flight.was_cut {
+            // The request got through only as a retry in pieces, so the size of its last attempt works. An urgent retry
+            // had the smallest size, whatever its number.
+            let steps = if flight.is_urgent { TO_SMALLEST } else { flight.attempts - 1 };
+            self.count_round(flight, steps, now);
+        }
+    }
+
+    /// Records a refusal, from any server, that a single piece may have caused, of long data that took this path.
+    pub(super) fn on_piece_refused(&mut self, flight: &InFlight, now: LocalTime) {
+        if flight.timeouts > 0 {
+            // The piece may have been a short one, so only the smallest size is known to work.
+            self.count_round(flight, TO_SMALLEST, now);
+        }
+    }
+
+    /// Counts a round of loss, if the request shows a new one. After [`ROUNDS`] in a row, the size drops by `steps`.
+    fn count_round(&mut self, flight: &InFlight, steps: u32, now: LocalTime) {
+        if !self.is_new_round(flight) {
             return;
         }
-        // The request got through only as a retry in pieces, which counts as one round of loss. After `ROUNDS` in a
-        // row, the size drops to that of the last attempt. An urgent retry had the smallest size, whatever its number.
         self.rounds += 1;
         self.round_ended = now;
         self.round_len = flight.data_len;
         if self.rounds == ROUNDS {
             self.rounds = 0;
-            let steps = if flight.is_urgent { TO_SMALLEST } else { flight.attempts - 1 };
             self.outbound.step_down(steps, now);
         }
     }

@@ -1,6 +1,6 @@
 //! Feeds the evidence of attempts and answers into the datagram size of each path.
 
-use ordain_types::{LocalTime, ServerId};
+use ordain_types::{Cause, LocalTime, ServerId, mutate};
 use ordain_wire::PAYLOAD_MIN;
 
 use super::Machine;
@@ -30,9 +30,28 @@ impl Machine {
         self.mtu[server.index()].outbound.below(self.config.payload_max, flight.size_steps())
     }
 
-    /// Records an answer or a refusal, which shows that the data of a request got through.
+    /// Records what a refusal shows about the paths that its request took.
+    pub(super) fn learn_size_from_refusal(&mut self, now: LocalTime, from: ServerId, slot: u32, cause: Option<Cause>) {
+        mutate!(DoubtPathAfterRefusedPiece => return self.on_data_arrived(now, slot));
+        let flight = self.pool.get(slot);
+        let is_at_any_piece = match cause {
+            // Each piece states the whole length.
+            Some(Cause::DataTooLong) => true,
+            // A server that can read data waits for all of it.
+            Some(Cause::DataUnsupported) => !self.auth.has_read_data(from),
+            _ => false,
+        };
+        if !is_at_any_piece || !flight.has_long_data() {
+            return self.on_data_arrived(now, slot);
+        }
+        for server in flight.tried {
+            self.mtu[server.index()].on_piece_refused(flight, now);
+        }
+    }
+
+    /// Records an answer or a refusal that shows that the data of a request got through.
     #[inline]
-    pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
+    fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
         let flight = self.pool.get(slot);
         if flight.data_len > 0 {
             for server in flight.tried {

@@ -140,8 +140,7 @@ impl Machine {
             return;
         };
         self.budget.on_reply(slot);
-        // Even a refusal shows that the path has carried the request's data.
-        self.on_data_arrived(now, slot);
+        self.learn_size_from_refusal(now, server, slot, cause);
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
         }

@@ -16,7 +16,7 @@ use ordain_wire::client::{Refused, ToClient, ToServer, parse_to_server};
 use ordain_wire::data::reads_long::VERSION_OF_LONG_DATA;
 use ordain_wire::data::send::SendView;
 use ordain_wire::records::Lookup;
-use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice};
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, PAYLOAD_MIN};
 
 use crate::check::{Broken, hold};
 use crate::cluster::{Cluster, MS, Transit, identity};
@@ -662,6 +662,30 @@ fn a_lost_piece_does_not_shrink_the_datagrams() {
         let with_short_data = cluster.arrived.iter().filter(|datagram| datagram.has_piece(|send| send.total == SHORT));
         let longest = with_short_data.map(|datagram| datagram.bytes.len()).max().unwrap();
         hold!(longest > 1_232, "R-LONG-RETRY", "the datagrams have shrunk to {longest} bytes");
+        Ok(())
+    });
+}
+
+/// S358. The path drops all pieces of a first attempt. A retry begins in the middle of the data, and so mostly has a
+/// short piece, which arrives and is refused.
+#[test]
+fn a_client_finds_its_narrow_path_although_its_long_data_is_refused() {
+    const LEN: usize = 4_100;
+    needs_fix(Fix::DoubtPathAfterRefusedPiece, "still lost", ONE_SERVER, |cluster| {
+        cluster.roles(A).allow_data(3_000);
+        cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
+        let ids = cluster.new_ids(4);
+        let first = ids[0];
+        let last = ids[3];
+        cluster.call(move |connector| {
+            let mut client = connect(&connector.clone().with_payload_max(1_000));
+            for tx in ids {
+                client.send(tx, &[PARTICIPANT], &data_of(tx, LEN)).unwrap_err();
+            }
+        });
+        let was_lost = |tx| cluster.lost.iter().any(|datagram| datagram.has_piece(|piece| piece.request.tx == tx));
+        assert!(was_lost(first));
+        hold!(!was_lost(last), "R-LONG-RETRY", "pieces are still lost after three calls");
         Ok(())
     });
 }
