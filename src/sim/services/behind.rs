@@ -77,7 +77,9 @@ fn raises_later(database: &mut Connection, call: &mut Call<'_>) -> Returned {
 /// The peer fails a call, waits for this replica in vain, and votes no. The standby withholds all of that.
 #[test]
 fn a_replica_whose_votes_are_withheld_votes_before_it_commits() {
-    assert_needed_among(calm_plan(2), &[raises_later, sound], Fix::CountHoldAsOutage, "has stopped", |world| {
+    // Only the standby may put the replica out of touch. After an outage it would vote first even without the rule.
+    let plan = Plan { has_stragglers: false, ..calm_plan(2) };
+    assert_needed_among(plan, &[raises_later, sound], Fix::CountHoldAsOutage, "has stopped", |world| {
         move_to_second_site(world, 1)?;
         // After a slow start, a replica is out of touch anyway, until it has read back a vote of its own.
         world.replicas[0].process.pause(FOR_EVER);

@@ -71,6 +71,9 @@ pub(super) struct Plan {
     pub(super) has_crashes: bool,
     /// Servers lose their power, and the network loses, repeats and delays datagrams.
     pub(super) has_server_faults: bool,
+    /// Even without server faults, a datagram is now and then very late, and holds up those behind it. On the fast
+    /// clocks of users, that is an outage of up to several seconds.
+    pub(super) has_stragglers: bool,
     pub(super) has_restore: bool,
     pub(super) encryption: Encryption,
     pub(super) has_journals: bool,
@@ -107,6 +110,7 @@ impl Plan {
             retention: pick(rng, &[Retention::All, Retention::Archives]),
             has_crashes: rng.u32(0..3) > 0,
             has_server_faults: rng.bool(),
+            has_stragglers: true,
             has_restore: false,
             encryption: Encryption::Off,
             has_journals: true,

@@ -39,6 +39,7 @@ pub(super) const fn calm_plan(replicas: usize) -> Plan {
         retention: Retention::All,
         has_crashes: false,
         has_server_faults: false,
+        has_stragglers: true,
         has_restore: true,
         encryption: Encryption::Off,
         has_journals: true,
@@ -286,7 +287,9 @@ fn a_caller_is_not_told_a_failure_that_a_restore_has_taken_back() {
 
 #[test]
 fn a_caller_takes_no_late_answer_to_a_question_from_before_a_restore() {
-    assert_needed(Fix::TagQuestions, "failed by the operator", 1, |world| {
+    // The question must reach the replica before the restore, and the answer must get through in the replica's moments.
+    let plan = Plan { has_stragglers: false, ..calm_plan(1) };
+    assert_needed_in(plan, Fix::TagQuestions, "failed by the operator", |world| {
         let backup = freeze_in_a_failure(world)?;
 
         // This question comes through the old server, and lies in the replica's socket during the restore.
@@ -347,7 +350,8 @@ fn a_copy_of_a_store_that_has_lost_a_race_stops_for_that_call() {
 
 #[test]
 fn shards_that_replay_a_long_yes_do_not_wait_for_each_other_for_ever() {
-    let plan = Plan { shards: 2, coupling: Coupling::Verdicts, ..calm_plan(1) };
+    // The first shard must commit while it cannot vote. After an outage it would rightly vote first (R-AT-ONCE).
+    let plan = Plan { shards: 2, coupling: Coupling::Verdicts, has_stragglers: false, ..calm_plan(1) };
     assert_needed_in(plan, Fix::GiveVerdictsWhileWaiting, "catch up", |world| {
         settle_a_call(world)?;
         // That socket sends the votes. While one yes is stuck there, the calls for the next pile up.
