@@ -9,6 +9,11 @@ use ordain_wire::transfer::RttEstimator;
 const INITIAL_TIMEOUT: Span = Span::millis(5);
 /// A longer wait for the first page comes from an outage, not from the distance.
 const ROUND_TRIP_MAX: Span = Span::millis(250);
+/// A server is down after so many unanswered SUBSCRIBEs: about 40 ms on a local network.
+const TRIES: u32 = 5;
+/// The same for a first server that was drawn at random, and has not been heard yet. Nothing speaks for that server,
+/// and five tries without a measured round trip would take a sixth of a second.
+const TRIES_IF_DRAWN: u32 = 2;
 
 /// How well the current server serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +41,8 @@ pub(super) struct Lead {
 pub(super) struct Attachment {
     pub(super) server: ServerId,
     pub(super) health: Health,
+    /// It was drawn at random, and has sent neither a page nor a CHALLENGE yet.
+    pub(super) is_drawn: bool,
     /// A SUBSCRIBE is to be sent at once.
     pub(super) must_ask: bool,
     /// When the last SUBSCRIBE left, how many no page has followed, and how long they were waited for.
@@ -65,6 +72,7 @@ impl Attachment {
         Self {
             server,
             health,
+            is_drawn: false,
             must_ask: true,
             asked: LocalTime::default(),
             tries: 0,
@@ -83,9 +91,27 @@ impl Attachment {
         }
     }
 
+    /// The first server of a subscription.
+    pub(super) fn drawn(server: ServerId, health: Health) -> Self {
+        Self { is_drawn: true, ..Self::to(server, health) }
+    }
+
+    /// Whether the server counts as down if the last SUBSCRIBE stays unanswered too.
+    pub(super) const fn is_at_last_try(&self) -> bool {
+        self.tries >= if self.is_drawn { TRIES_IF_DRAWN } else { TRIES }
+    }
+
+    /// A CHALLENGE shows that a drawn server is alive. A distant one may count as down by then, and would be asked
+    /// again only with a later round of the search. So it is asked at once, but only this one time.
+    pub(super) fn on_challenge(&mut self) {
+        self.must_ask |= self.is_drawn && self.health == Health::Down;
+        self.is_drawn = false;
+    }
+
     /// Notes that the server has sent a page, and measures the round trip by it if possible.
     pub(super) fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
         self.measure_round_trip(page);
+        self.is_drawn = false;
         self.tries = 0;
         self.waited = Span::default();
         self.heard = now;

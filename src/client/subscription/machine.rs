@@ -42,8 +42,6 @@ use super::stream::Stream;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;
-/// A server is down after so many unanswered SUBSCRIBEs: about 40 ms on a local network.
-const TRIES: u32 = 5;
 /// After so many attempts to repair one loss, replies have the size that every path carries.
 const FAILURES_FOR_SHORTEST: u8 = 4;
 /// A caller that is this late may have missed a restart of all servers.
@@ -135,7 +133,7 @@ impl Machine {
             was_caller_away: false,
             stream: Stream::after(participant, position.seq.get()),
             may_skip,
-            current: Attachment::to(pick(first), health),
+            current: Attachment::drawn(pick(first), health),
             id: READ_ID + 1,
             farewell: None,
             search: Search::new(servers, pick(probed), now),
@@ -164,6 +162,7 @@ impl Machine {
     /// Chooses the first server. Nothing must have been sent yet.
     pub(super) const fn begin_at(&mut self, server: ServerId) {
         self.current.server = server;
+        self.current.is_drawn = false;
     }
 
     /// Withholds what this cursor of the whole order has not passed. Nothing must have been sent yet.
@@ -432,7 +431,7 @@ impl Machine {
         if let Some(lead) = self.current.lead.filter(|lead| now >= lead.until) {
             self.move_to(lead.server, now);
         }
-        if self.current.tries >= TRIES && self.current.health != Health::Down && now >= self.subscribe_due() {
+        if self.current.is_at_last_try() && self.current.health != Health::Down && now >= self.subscribe_due() {
             self.current.health = Health::Down;
         }
         // The server may have restarted with another history meanwhile. It could not check the *loose* bytes against
@@ -593,7 +592,9 @@ impl Machine {
         self.reports.record(server, instance);
         if let Some(agreed) = self.reports.majority() {
             self.instance = agreed;
+            let is_drawn = self.current.is_drawn;
             self.current = Attachment::to(self.current.server, Health::Unknown);
+            self.current.is_drawn = is_drawn;
             self.search.end();
         }
     }
@@ -669,6 +670,7 @@ impl Machine {
     /// A new process sends a CHALLENGE before any page, and may have another history.
     pub(super) fn on_challenge(&mut self, server: ServerId) {
         if server == self.current.server {
+            self.current.on_challenge();
             self.drop_loose_bytes();
             self.forget_standby_position();
         }

@@ -116,6 +116,59 @@ fn server_that_fails_is_left_quickly() {
 }
 
 #[test]
+fn new_subscription_leaves_a_dead_first_server_quickly() {
+    for position in [Position::START, at(0)] {
+        let waits: Vec<u64> = (0..12)
+            .map(|seed| {
+                let mut world = World::new(seed, position, 1);
+                world.states[0] = State::Dead;
+                world.catch_up()
+            })
+            .collect();
+        let longest = waits.iter().max().unwrap();
+        assert!((5 * MS..25 * MS).contains(longest), "some must begin at the dead server, and leave it: {waits:?}");
+    }
+}
+
+#[test]
+fn new_subscription_stays_with_a_distant_first_server_and_loses_no_time() {
+    for round_trip in [10 * MS, 30 * MS, 100 * MS, 300 * MS] {
+        for seed in 0..6 {
+            let mut near = World::new(seed, at(0), 1);
+            near.catch_up();
+            let mut far = World::new(seed, at(0), 1);
+            far.round_trip = round_trip;
+            assert_eq!(far.catch_up(), round_trip);
+            assert!(far.sent <= 20, "{} datagrams in {round_trip} ns", far.sent);
+            // The replies to its probes are still to come.
+            far.run(3 * round_trip);
+            assert_eq!(far.server(), near.server(), "the same seed draws the same server");
+        }
+    }
+}
+
+#[test]
+fn new_subscription_asks_a_distant_first_server_again_right_after_its_challenge() {
+    for round_trip in [20 * MS, 35 * MS, 100 * MS, 200 * MS] {
+        let mut near = World::new(1, at(0), 1);
+        near.catch_up();
+        let first = near.machine.server().unwrap();
+        let mut far = World::new(1, at(0), 1);
+        far.round_trip = round_trip;
+        // Servers ignore all that is sent before the PROOF.
+        far.loss = 100;
+        for _ in 0..round_trip / MS {
+            far.call().unwrap();
+            far.pass(far.now + MS, false);
+        }
+        far.loss = 0;
+        far.machine.on_challenge(first);
+        assert_eq!(far.catch_up(), round_trip);
+        assert_eq!(far.machine.server(), Some(first));
+    }
+}
+
+#[test]
 fn subscribers_spread_over_the_servers_also_after_a_failover() {
     let mut first = [0; 3];
     let mut second = [0; 3];
