@@ -155,7 +155,7 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
             "there is no journal or archive in {}{missing}. Specify a server's journal.dir, archive.dir or state \
-             directory. If journaling is off, a server writes a journal only when it stops cleanly",
+             directory. A server with journal.on = false saves its state there only when it stops cleanly",
             report.dir
         )));
     } else {

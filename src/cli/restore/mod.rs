@@ -74,7 +74,7 @@ not confirmed; 77 permission denied.";
 #[command(after_help = HELP)]
 pub(super) struct Args {
     /// A backup, a directory of backups, a state directory or a journal. If you give several sources, the newest is
-    /// restored. You can also add copies of archives. Use - for standard input
+    /// restored. If you also give an archive, its later transactions are replayed on top. Use - for standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]

@@ -225,7 +225,7 @@ impl fmt::Display for OrderError {
                     "this id was already used with other participants or another payload; new data needs a new id"
                 )
             }
-            Self::Malformed(Some(fault)) => write!(f, "not allowed: {}", fault.text()),
+            Self::Malformed(Some(fault)) => write!(f, "invalid request: {}", fault.text()),
             Self::Malformed(None) => write!(
                 f,
                 "not allowed: either write.allowed does not let this key write to these participants, or the cluster \

@@ -163,8 +163,8 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
         }
         State::Member if order.archive_custody.get() != 0 => {
             format!(
-                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because registered \
-                 readers may need transactions from its archive"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because its \
+                 archive may have transactions that subscribers still need"
             )
         }
         State::Member | State::Fenced => {

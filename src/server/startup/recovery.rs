@@ -372,7 +372,7 @@ impl<'a> Recovery<'a> {
             }
         };
         if let Some(finding) = finding(problem) {
-            text += &format!(". If this server's latest journal can still be recovered, {}", finding.fix());
+            text += &format!(". To start from this server's own state instead, {}", finding.fix());
         }
         text
     }

@@ -123,7 +123,7 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     // Without the key there are only the files, and they prove nothing.
     let mut keyless = ordain();
     let (code, said) = run(keyless.args(["status", "--check", "--set", "key=none", "--config"]).arg(cluster.config()));
-    assert!(code == 69 && said.starts_with("not known whether the cluster orders transactions"), "{said}");
+    assert!(code == 69 && said.starts_with("cannot tell whether the cluster is ordering transactions"), "{said}");
     assert_harmless(&said);
     // What does happen meanwhile is still seen.
     for id in [1, 3] {
@@ -221,11 +221,11 @@ fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     };
     chmod(&near("state-3/server-3.stats"), 0o400);
     denied("state-3/server-3.stats", "server-3.stats: permission denied");
-    denied("--check --config ordain.toml", "may not read cluster.key");
+    denied("--check --config ordain.toml", "permission denied for cluster.key");
     for id in cluster.ids() {
         chmod(&near(&format!("state-{id}")), 0o700);
     }
-    denied("--config ordain.toml", "not known whether the cluster orders transactions: permission denied");
+    denied("--config ordain.toml", "cannot tell whether the cluster is ordering transactions: permission denied");
     denied("--check --json --config ordain.toml", "\"orders\":null");
     denied("--check --config ordain.toml --set key=none", "state-1/server-1.stats");
     std::os::unix::fs::chown(near("cluster.key"), Some(65_534), None).unwrap();

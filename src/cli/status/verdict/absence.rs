@@ -171,7 +171,6 @@ pub(crate) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
 pub(super) fn denial<'a>(servers: impl Iterator<Item = &'a Report>) -> Option<String> {
     let files: BTreeSet<&str> = servers.filter_map(|server| server.denied.as_deref()).collect();
     let files = files.into_iter().collect::<Vec<_>>().join(", ");
-    (!files.is_empty()).then(|| {
-        format!("permission denied: this user may not read {files}; use sudo (there is no need to restart any server)")
-    })
+    (!files.is_empty())
+        .then(|| format!("permission denied for {files}. Run this command with sudo; no server needs a restart"))
 }

@@ -34,7 +34,7 @@ mod tests;
 mod trouble;
 
 /// How the line begins if too little is known of the servers.
-const NOT_KNOWN: &str = "not known whether the cluster orders transactions";
+const NOT_KNOWN: &str = "cannot tell whether the cluster is ordering transactions";
 
 /// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -265,7 +265,7 @@ fn a_missing_permission_is_named_and_has_its_own_status() {
     for (first, orders) in [(barred(1), None), (up(1, "member"), Some(true))] {
         let verdict = ClusterHealth::of(&[first, barred(2), barred(3)]);
         assert_eq!((verdict.status, verdict.orders()), (Status::Permission, orders));
-        assert_eq!(verdict.line.matches("may not read k.key;").count(), 1, "{}", verdict.line);
+        assert_eq!(verdict.line.matches("permission denied for k.key.").count(), 1, "{}", verdict.line);
     }
 }
 
