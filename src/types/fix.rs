@@ -50,6 +50,10 @@ pub enum Fix {
     ForgiveLostPiece,
     /// A refusal that any piece of long data brings does not show that the path carries the others.
     DoubtPathAfterRefusedPiece,
+    /// On a path that seems narrow, the first retry of data has the smallest size.
+    ShrinkRetryOnDoubtfulPath,
+    /// Long data that gets through at a second attempt of the smallest size is evidence of a narrow path.
+    CountUrgentLongRetry,
     /// A client limits the bytes of long data that it has in flight at a server.
     LimitLongDataInFlight,
     /// A server keeps the pieces of long data from one attempt to the next.

@@ -204,7 +204,7 @@ pub(super) struct InFlight {
     pub(super) data_max: u16,
     /// Whether any attempt went in pieces.
     pub(super) was_cut: bool,
-    /// Its deadline may leave no time for a further retry (`path_mtu`).
+    /// Its retry has the smallest size, for example because its deadline may leave no time for another (`path_mtu`).
     pub(super) is_urgent: bool,
     /// It was sent again because of another request, so its response time says nothing (`in_order`).
     pub(super) was_held: bool,
@@ -294,10 +294,12 @@ impl InFlight {
     }
 
     /// Whether it has needed no more attempts than ordinary loss explains. That is two for long data, since one of its
-    /// many datagrams is often lost.
+    /// many datagrams is often lost. But an urgent second attempt has the smallest size, and so vouches for no other.
     pub(super) fn has_needed_few_attempts(&self) -> bool {
         mutate!(ForgiveLostPiece => return self.attempts <= 1);
-        self.attempts <= if self.has_long_data() { 2 } else { 1 }
+        let is_loss_forgiven = self.has_long_data() && !self.is_urgent;
+        mutate!(CountUrgentLongRetry => let is_loss_forgiven = self.has_long_data());
+        self.attempts <= if is_loss_forgiven { 2 } else { 1 }
     }
 
     /// The next bytes of its data that the attempt being written must send in a row.

@@ -34,18 +34,23 @@ impl Machine {
     pub(super) fn learn_size_from_refusal(&mut self, now: LocalTime, from: ServerId, slot: u32, cause: Option<Cause>) {
         mutate!(DoubtPathAfterRefusedPiece => return self.on_data_arrived(now, slot));
         let flight = self.pool.get(slot);
-        let is_at_any_piece = match cause {
+        if !flight.has_long_data() {
+            return self.on_data_arrived(now, slot);
+        }
+        let is_never_taken = match cause {
             // Each piece states the whole length.
             Some(Cause::DataTooLong) => true,
             // A server that can read data waits for all of it.
             Some(Cause::DataUnsupported) => !self.auth.has_read_data(from),
             _ => false,
         };
-        if !is_at_any_piece || !flight.has_long_data() {
-            return self.on_data_arrived(now, slot);
-        }
         for server in flight.tried {
-            self.mtu[server.index()].on_piece_refused(flight, now);
+            let mtu = &mut self.mtu[server.index()];
+            if is_never_taken {
+                mtu.on_piece_refused(flight, now);
+            } else {
+                mtu.on_long_data_refused(flight, now);
+            }
         }
     }
 
@@ -74,14 +79,16 @@ impl Machine {
         }
     }
 
-    /// Notes whether this retry may be the last. Half of the time is kept in hand, as the budget can delay the next.
-    /// A free retry is as urgent, since all others wait for its reply.
+    /// A retry is urgent if it may be the last. Half of the time is kept in hand, as the budget can delay the next.
+    /// A free retry is as urgent, since all others wait for its reply. So is one after a loss on a path in doubt.
     pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
         let next_retry = now.plus(self.attempt_timeout(server, 1));
         let flight = self.pool.get_mut(slot);
         // Long data soon drains the budget, and in the smallest datagrams it is likelier to lose one.
         let do_others_wait = self.budget.is_free_for(slot) && !flight.has_long_data();
-        flight.is_urgent = do_others_wait || next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
+        let may_be_last = next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
+        let may_be_too_long = self.mtu[flight.asked.index()].calls_for_smallest(flight);
+        flight.is_urgent = do_others_wait || may_be_last || may_be_too_long;
     }
 
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.

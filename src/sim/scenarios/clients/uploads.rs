@@ -690,6 +690,50 @@ fn a_client_finds_its_narrow_path_although_its_long_data_is_refused() {
     });
 }
 
+/// Makes four calls in a row over a path that carries only the smallest datagrams. Returns how many attempts each lost.
+fn attempts_lost_on_narrow_path(cluster: &mut Testbed, len: usize, options: Options) -> Vec<usize> {
+    cluster.turn_long_data_on();
+    cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
+    let ids = cluster.new_ids(4);
+    let to_send = ids.clone();
+    cluster.call(move |connector| {
+        let mut client = connector.connect(options).unwrap();
+        for tx in to_send {
+            client.send(tx, &[PARTICIPANT], &data_of(tx, len)).unwrap();
+        }
+    });
+    let begins = |datagram: &Transit, tx| datagram.has_piece(|piece| piece.request.tx == tx && piece.offset == 0);
+    ids.into_iter().map(|tx| cluster.lost.iter().filter(|datagram| begins(datagram, tx)).count()).collect()
+}
+
+fn patient_calls_on_narrow_path<const LEN: usize>(cluster: &mut Testbed) -> Result<(), Broken> {
+    let options = Options { timeout: Span::secs(60), ..Options::default() };
+    let lost = attempts_lost_on_narrow_path(cluster, LEN, options);
+    hold!(lost == [2, 1, 1, 0], "R-LONG-RETRY", "the calls have lost {lost:?} attempts");
+    Ok(())
+}
+
+/// S355. One step down shortens neither a piece nor this short data. After an outage, each timeout can take a second.
+#[test]
+fn a_narrow_path_costs_two_attempts_only_once() {
+    let fix = Fix::ShrinkRetryOnDoubtfulPath;
+    needs_fix(fix, "have lost", ONE_SERVER, patient_calls_on_narrow_path::<800>);
+    needs_fix(fix, "have lost", ONE_SERVER, patient_calls_on_narrow_path::<4_096>);
+}
+
+/// S355. The deadline is so near that each first retry has the smallest size, and gets through.
+#[test]
+fn urgent_retries_of_long_data_reveal_a_narrow_path() {
+    needs_fix(Fix::CountUrgentLongRetry, "have lost", ONE_SERVER, |cluster| {
+        let wait = Span::millis(100);
+        let timeout = Span::millis(300);
+        let options = Options { timeout, notice: (wait, wait), ..Options::default() };
+        let lost = attempts_lost_on_narrow_path(cluster, 4 * DATA_MAX, options);
+        hold!(lost == [1, 1, 1, 0], "R-LONG-RETRY", "the calls have lost {lost:?} attempts");
+        Ok(())
+    });
+}
+
 /// Orders short transactions up to this number, and then long ones.
 fn order_short_then_long(cluster: &mut Testbed, last_short: usize) {
     cluster.send(last_short);
