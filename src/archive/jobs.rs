@@ -256,6 +256,8 @@ pub struct Status {
     pub limit_bytes: u64,
     pub counters: Counters,
     pub wanted: Option<Wanted>,
+    /// It is fetching, and has yet to ask some peer for a missing number for the first time.
+    pub expects_files: bool,
 }
 
 /// A view goes to the archive, and its status comes back.

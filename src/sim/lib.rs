@@ -261,6 +261,7 @@
 //! | S353 | frames that are longer than a datagram arrive out of order | R-REPAIR | `scenarios` |
 //! | S354 | a retry's record leaves the ledger while the retry is in flight | R-LATE | `scenarios` |
 //! | S355 | calls with data follow each other on a path that is narrower than a piece | R-LONG-RETRY | `scenarios` |
+//! | S356 | the archives share many holes, and a peer keeps getting files | R-ARCHIVED, R-GONE | `scenarios` |
 //! | S358 | only the short pieces of long data arrive, and the cluster refuses it | R-LONG-RETRY | `scenarios` |
 
 use std::fmt;

@@ -252,6 +252,10 @@ pub enum Fix {
     SearchPastPeersMatch,
     /// A search for a reader takes turns with the fetches that fill holes.
     SearchInTurn,
+    /// A peer that is asked again for what it has denied takes turns with the other peers.
+    AskPeersInTurn,
+    /// A backlog is archived although the peers are being asked again for what they have denied.
+    BackfillBesideRepeats,
     /// An archive that has got more transactions does not repeat to its peers what it lacked before.
     ForgetLackAtRevision,
     /// An older release's archive is compared with the very first number that cursors need, not with the end of its file.

@@ -122,7 +122,8 @@ impl<F: Files> Store<F> {
             last: if has_next { last + 1 } else { last },
         };
         self.output(Source::Peer).origin = Origin::default();
-        self.history.fetch = Some(Fetch { purpose, question, wanted, received: Numbers::default() });
+        let expects_files = self.history.peers.has_untried(&self.worth_asking());
+        self.history.fetch = Some(Fetch { purpose, question, wanted, received: Numbers::default(), expects_files });
     }
 
     /// What to ask a peer for next: numbers to store, or numbers to search. `None` if there is nothing to ask.

@@ -3,11 +3,15 @@
 //! Each peer is asked in rounds, from the newest hole to the oldest: backlogs wait for the newest transactions, and the
 //! oldest may not fit anyway. What a peer has said that it lacks is not asked again until its revision changes.
 //!
+//! **Turns.** The peer whose round is at the newest hole goes first, unless it has denied that hole before. Then the
+//! peers take turns. A revision changes with each file that a peer fetches, so its rounds through the holes that all
+//! archives share could otherwise keep an older hole waiting for as long as that peer is fetching.
+//!
 //! **Not here**: what follows from the answers (`rules::gone`).
 
 use std::ops::RangeInclusive;
 
-use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, majority_of};
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, majority_of, mutate};
 use ordain_wire::archive::Keeping;
 
 use crate::jobs::PeerArchive;
@@ -26,6 +30,10 @@ struct Peer {
     said: Witness,
     /// What was asked in vain: it did not tell, or there was no room here.
     postponed: Numbers,
+    /// The missing numbers that it has said that it lacks, in any revision.
+    ever_denied: Numbers,
+    /// Which question of the rounds was the last that went to it.
+    last_turn: u64,
     /// The round goes on with the numbers up to this one, but not before that time.
     round_through: u64,
     round_at: LocalTime,
@@ -34,6 +42,7 @@ struct Peer {
 impl Peer {
     /// The missing numbers to ask this peer for next. A round goes through the holes from the newest to the oldest.
     fn next_hole(&mut self, missing: &Numbers, now: LocalTime) -> Option<RangeInclusive<u64>> {
+        self.ever_denied = self.ever_denied.shared_with(missing);
         // Only a peer whose archive is readable is asked.
         self.said.claim()?;
         let open = missing.without(&self.said.lacked());
@@ -64,6 +73,8 @@ pub(super) struct Question {
 pub(super) struct Peers {
     all: Vec<Peer>,
     now: LocalTime,
+    /// How many questions the rounds have had.
+    turns: u64,
 }
 
 impl Peers {
@@ -82,6 +93,8 @@ impl Peers {
                 id,
                 said: Witness::new(self.now),
                 postponed: Numbers::default(),
+                ever_denied: Numbers::default(),
+                last_turn: 0,
                 round_through: u64::MAX,
                 round_at: self.now,
             });
@@ -106,6 +119,15 @@ impl Peers {
         readable.any(|peer| !numbers.without(&peer.said.lacked()).without(&peer.postponed).is_empty())
     }
 
+    /// Whether some peer may have one of these numbers, and has never been asked for it in vain.
+    pub(super) fn has_untried(&self, numbers: &Numbers) -> bool {
+        let mut readable = self.all.iter().filter(|peer| peer.said.claim().is_some());
+        readable.any(|peer| {
+            let tried = peer.ever_denied.with(&peer.postponed);
+            !numbers.without(&peer.said.lacked()).without(&tried).is_empty()
+        })
+    }
+
     /// Begins again with the newest hole.
     pub(super) fn restart_rounds(&mut self) {
         for peer in &mut self.all {
@@ -114,18 +136,32 @@ impl Peers {
         }
     }
 
-    /// The newest of the missing numbers that are due to be asked for: as a rule no more than `most`.
-    pub(super) fn next_question(&mut self, missing: &Numbers, most: u64) -> Option<Question> {
+    /// The peer to ask next, and the hole at which its round is.
+    fn choose_peer(&mut self, missing: &Numbers) -> Option<(RangeInclusive<u64>, &mut Peer)> {
         let now = self.now;
-        let holes = self.all.iter_mut().filter_map(|peer| Some((peer.next_hole(missing, now)?, peer)));
-        let (hole, peer) = holes.max_by_key(|(hole, _)| *hole.end())?;
+        let mut due: Vec<_> =
+            self.all.iter_mut().filter_map(|peer| Some((peer.next_hole(missing, now)?, peer))).collect();
+        due.sort_by_key(|(hole, _)| *hole.end());
+        let (newest, peer) = due.last()?;
+        let is_repeat = peer.ever_denied.contains(*newest.end());
+        mutate!(AskPeersInTurn => let is_repeat = false);
+        if is_repeat { due.into_iter().min_by_key(|(_, peer)| peer.last_turn) } else { due.pop() }
+    }
+
+    /// The next of the missing numbers that are due to be asked for: as a rule no more than `most`.
+    pub(super) fn next_question(&mut self, missing: &Numbers, most: u64) -> Option<Question> {
+        let turn = self.turns + 1;
+        let (hole, peer) = self.choose_peer(missing)?;
+        peer.last_turn = turn;
         let (hole_from, last) = hole.into_inner();
         // A peer that lacks what follows probably lacks this too. One question then settles a hole of any size.
         let is_likely_lacked = peer.said.denied().contains(last + 1) && !peer.postponed.contains(last);
         let first = if is_likely_lacked { hole_from } else { hole_from.max((last + 1).saturating_sub(most)) };
         peer.round_through = first - 1;
         let revision = peer.said.revision();
-        Some(Question { peer: peer.id, numbers: first..=last, hole_from, revision })
+        let question = Question { peer: peer.id, numbers: first..=last, hole_from, revision };
+        self.turns = turn;
+        Some(question)
     }
 
     /// A question outside the rounds, for the oldest of these numbers that some peer may have.
@@ -152,7 +188,9 @@ impl Peers {
 
     /// The same for a question outside the rounds.
     pub(super) fn note_lack(&mut self, question: &Question, lacked: &Numbers) {
-        self.peer(question.peer).said.note_lack(question.revision, lacked);
+        let peer = self.peer(question.peer);
+        peer.ever_denied = peer.ever_denied.with(lacked);
+        peer.said.note_lack(question.revision, lacked);
     }
 
     /// Leaves a question that got no answer to the next round.

@@ -71,6 +71,7 @@ impl<F: Files> Store<F> {
             limit_bytes: self.limit_bytes,
             counters: self.counters,
             wanted: history.fetch.as_ref().map(|fetch| fetch.wanted),
+            expects_files: history.fetch.as_ref().is_some_and(|fetch| fetch.expects_files),
         }
     }
 

@@ -148,6 +148,8 @@ pub(super) struct Fetch {
     pub(super) question: Question,
     pub(super) wanted: Wanted,
     pub(super) received: Numbers,
+    /// When it began, some peer had yet to be asked for a missing number for the first time.
+    pub(super) expects_files: bool,
 }
 
 /// All that is forgotten when the ledger is replaced, since its history may be another.

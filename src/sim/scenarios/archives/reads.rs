@@ -2,6 +2,7 @@
 //!
 //! A cache of one chunk stands for a busy one, whose other chunks are all taken.
 use ordain_os::poll;
+use ordain_protocol::ledger::DataLimits;
 use ordain_types::{Fix, ParticipantSeq, Span};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::records::Lookup;
@@ -311,6 +312,73 @@ fn an_archive_does_not_deny_what_it_has_just_fetched() {
         let has_it = hole.clone().all(|number| cluster.archived(B).contains(&number));
         cluster.heal();
         hold!(has_it, "R-GONE", "B never gets what A has");
+        Ok(())
+    });
+}
+
+/// Deletes every other file from number 100 on in all archives, `count` times. Returns a number in a later closed file.
+fn share_holes(cluster: &mut Testbed, count: usize) -> u64 {
+    cluster.send(150 + 48 * count);
+    let mut number = 100;
+    for _ in 0..count {
+        let shared = cluster.delete_file(&[A, B, C], number);
+        let kept = cluster.file_with(A, shared.end() + 1);
+        number = kept.end() + 1;
+    }
+    number
+}
+
+/// Each file that C fetches voids its denials of the shared holes, sooner than A can ask for them all again. Only B has
+/// an older file that A lacks.
+#[test]
+fn s356_a_peer_that_keeps_getting_files_does_not_hold_up_an_older_hole() {
+    needs_fix(Fix::AskPeersInTurn, "never asks", Setup::of(&[AMPLE; 3]), |cluster| {
+        let number = share_holes(cluster, 12);
+        cluster.lose(|datagram| datagram.for_archive().is_some() && !datagram.is_of_server(A));
+        cluster.run(2 * SECOND);
+        cluster.machines[C].distance_ns = 20 * MS;
+        let let_c_fetch = |cluster: &mut Testbed| {
+            cluster.delete_file(&[C], number);
+            cluster.run(SECOND);
+        };
+        let_c_fetch(cluster);
+
+        let mut hole = cluster.delete_file(&[A, C], 30);
+        for _ in 0..3 {
+            let_c_fetch(cluster);
+        }
+        let archived = cluster.archived(A);
+        cluster.heal();
+        hold!(hole.all(|number| archived.contains(&number)), "stuck", "A never asks B for what only B has");
+        Ok(())
+    });
+}
+
+/// C fetches a file, so A and B ask it again for each shared hole, which takes seconds since the answers are lost.
+/// Meanwhile a backlog fills up that has the only copy of some transactions.
+#[test]
+fn s356_a_backlog_is_archived_while_a_peer_is_asked_again_for_shared_holes() {
+    let setup = Setup { data: DataLimits::new(4 << 10, 4 << 20), ..Setup::of(&[AMPLE; 3]) };
+    needs_fix(Fix::BackfillBesideRepeats, "waits", setup, |cluster| {
+        let number = share_holes(cluster, 7);
+        cluster.add_cursor(Some(PARTICIPANT));
+        let last = cluster.send(80);
+        let hole = cluster.delete_file(&[A, B, C], last - 45);
+        cluster.run(3 * SECOND);
+        cluster.lose(|datagram| {
+            let is_answer = matches!(datagram.for_archive(), Some(ArchiveMessage::Fetched(_)));
+            is_answer && datagram.from.server() == Some(C)
+        });
+        cluster.delete_file(&[C], number);
+        cluster.run_until("A to ask C again", |it| it.lost.iter().any(|answer| answer.is_of_server(A)));
+        assert!(!cluster.archived(A).contains(hole.start()), "the backlog needs no relief yet");
+
+        cluster.send(300);
+        cluster.run(SECOND);
+        let has_hole_filled = |server: &usize| cluster.archived(*server).range(hole.clone()).copied().eq(hole.clone());
+        let holders = [A, B, C].into_iter().filter(has_hole_filled).count();
+        cluster.heal();
+        hold!(holders >= 2, "R-ARCHIVED", "the backlog waits for a majority, since {holders} archives have its start");
         Ok(())
     });
 }
