@@ -365,7 +365,7 @@ mod tests {
         ] {
             assert_invalid(parse(Kind::Call, query, &[(KEY_HEADER, "k")]), words);
         }
-        assert_invalid(parse(Kind::Send, "participants=7&results=all", &[]), "does not return `results`");
+        assert_invalid(parse(Kind::Send, "participants=7&results=all", &[]), "does not accept `results`");
     }
 
     #[test]

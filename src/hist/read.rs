@@ -699,11 +699,11 @@ mod tests {
         let text = String::from_utf8(log()).unwrap();
         let row = text.lines().find(|line| line.contains("HISTF")).unwrap();
         for (text, want) in [
-            ("what\n".to_owned(), "x:1: this line is neither"),
+            ("what\n".to_owned(), "x:1: this line is not in HdrHistogram"),
             (format!("#x\n\n0.0,1.0,1.0,!!!\n{row}"), "x:3: the histogram is damaged"),
-            (format!("#x\n0.0,1.0\n{row}\n"), "x:2: this line is neither"),
+            (format!("#x\n0.0,1.0\n{row}\n"), "x:2: this line is not in HdrHistogram"),
             (format!("#x\n#REF!{}\n{row}\n", &row[5..]), "x:2: a spreadsheet"),
-            ("{\"session\":\"6cd9\"}".to_owned(), "x:1: this line is neither"),
+            ("{\"session\":\"6cd9\"}".to_owned(), "x:1: this line is not in HdrHistogram"),
         ] {
             let error = read(text.as_bytes()).unwrap_err();
             assert!(error.contains(want), "{error}");

@@ -402,7 +402,7 @@ mod tests {
             ("revoked = a 0", "line 2: expected"),
             ("revoked = a 1\nrevoked = a 2", "line 3: expected"),
             ("revoked = a/b 1", "line 2: byte 0x2f"),
-            ("revoked = local 1", "line 2: the operator's"),
+            ("revoked = local 1", "line 2: `local` cannot be revoked"),
             ("next = 0202", "line 2: a key must have 64"),
             (&format!("old = {first}"), "k:2: unexpected line"),
             (&format!("old = {second}\nnext = {second}"), "k:3: unexpected line"),

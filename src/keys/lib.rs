@@ -656,7 +656,7 @@ mod tests {
             assert_eq!(*Forwarding::read(&forwarding).unwrap().key(), identity.key().forward(NodeId::new(7)));
         }
         save("\u{feff}", |text| text.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect());
-        assert!(read_cluster(&cluster).unwrap_err().to_string().contains("encoding"));
+        assert!(read_cluster(&cluster).unwrap_err().to_string().contains("is UTF-8 or UTF-16 text"));
     }
 
     #[test]

@@ -393,6 +393,9 @@ mod tests {
         assert_eq!(warning(&[79]), None);
         assert!(warning(&[80, 79]).unwrap().starts_with("participant 7 has used 80 % of its quota of 100 KiB: let"));
         let both = warning(&[99, 80]).unwrap();
-        assert!(both.starts_with("participant 7 is backlogged: 99 ") && both.contains("others are near"), "{both}");
+        assert!(
+            both.starts_with("participant 7 is backlogged: 99 ") && both.contains("other backlogs are near"),
+            "{both}"
+        );
     }
 }

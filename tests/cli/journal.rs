@@ -81,7 +81,12 @@ fn an_absent_journal_is_an_answer_and_a_file_is_wrong_usage() {
         assert_eq!((status, &report["whole"], &report["files"]), (1, &json!(false), &json!(0)));
     }
     refused(top.path(), &["journal", "check", "nowhere"], 1, &["that path does not exist"]);
-    refused(top.path(), &["journal", "check", files[0].to_str().unwrap()], 2, &["must be a directory"]);
+    refused(
+        top.path(),
+        &["journal", "check", files[0].to_str().unwrap()],
+        2,
+        &["not a backup; give either", "a journal directory"],
+    );
 }
 
 #[test]

@@ -576,7 +576,7 @@ fn order_tells_what_is_wrong_in_one_line() {
             (&["order", "--participants", "1", "--tx", "12"], 2, "32 hexadecimal digits"),
             (&["order", "--participants", "x"], 2, "x"),
             (&["load", "--rate", "fast"], 2, "requests per second, such as 5000"),
-            (&["load", "--rate", "10", "--server", "4"], 2, "servers 1 to 3"),
+            (&["load", "--rate", "10", "--server", "4"], 2, "no such server; the highest id is 3"),
             (
                 &["load", "--rate", "10", "--participants", "1..9", "--participant-space", "3"],
                 2,

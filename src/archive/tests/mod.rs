@@ -651,8 +651,8 @@ fn a_file_that_is_cut_short_is_missed_without_a_reader() {
     files.delete(&middle).unwrap();
     files.create(&middle).unwrap();
     assert_eq!(server.status().keeping, Keeping::Lost);
-    assert!(server.has_noted("participant 0 cannot catch up, because it needs transactions that are missing"));
-    assert!(server.has_noted("from every server's archive. The missing numbers are 21 to 40"));
+    let loss = "participant 0 cannot catch up, because it needs transactions that are missing";
+    assert!(server.has_noted(&format!("{loss} from every server's archive. The missing numbers are 21 to 40")));
 }
 
 #[test]

@@ -121,7 +121,7 @@ impl Cost {
             |ms| format!("{ms:.1} ms from the restart until server {killed} served requests again"),
         );
         format!(
-            "\ncrash of server {killed} (a pause is the longest time that clients waited with no request answered)\n  \
+            "\ncrash of server {killed} (a pause is the longest time without an answer right after the crash)\n  \
              pause       {stall_ms:.1} ms for requests sent to the other servers\n  \
              pause       {stall_killed_ms:.1} ms for requests sent to server {killed} and retried elsewhere\n  \
              timeout     {d_ms:.1} ms of silence before a server is presumed to have failed\n  \

@@ -55,7 +55,8 @@ fn load_keeps_its_ids_and_says_so_unless_it_is_told_to_take_test_ids() {
         load.arg("--key").arg(cluster.key_file(&format!("tester-{test_ids}"))).arg("--trace").arg(&path);
         load.args(test_ids.then_some("--test-ids"));
         let (status, _, said) = run(load);
-        let reported = said.lines().filter(|line| line.contains("participants 1 to 1000; use --test-ids")).count();
+        let warning = "participants 1 to 1000, so real participants with those ids may stall. Use --test-ids";
+        let reported = said.lines().filter(|line| line.contains(warning)).count();
         assert_eq!((status, reported), (Some(0), usize::from(!test_ids)), "{said}");
         let ids: Vec<NodeId> =
             trace::read(&path).unwrap().iter().flat_map(|line| &line.parts).map(|part| part.id).collect();

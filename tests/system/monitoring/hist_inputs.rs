@@ -273,7 +273,10 @@ fn logs_that_logrotate_touched_are_read() {
     assert_eq!(folder.shown("restarted joined no-base", "/rows/10/offset_s"), [10.0, 100.0, 100.0]);
     let reported = folder.piped("hist plot restarted", b"").2;
     assert!(reported.contains("skipped 999 NUL bytes") && reported.contains("no header gives"), "{reported}");
-    folder.refused("hist show --from 14:03 bare", &["--from cannot be a time of day, because the log has no header"]);
+    folder.refused(
+        "hist show --from 14:03 bare",
+        &["--from cannot be a time of day, because the log does not record when"],
+    );
     folder.refused("hist show cut.gz", &["gzip data is damaged or truncated"]);
     folder.refused("hist show log.xz", &["compressed with xz"]);
     folder.refused("hist show blank", &["NUL bytes"]);

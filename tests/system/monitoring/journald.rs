@@ -22,7 +22,7 @@ fn lines_have_their_priority_in_the_journal_and_nowhere_else() {
     fs::write(cluster.file("state-1/journal"), "").unwrap();
     assert_eq!(cluster.terminate(1).code(), Some(69));
     let log = cluster.log(1);
-    assert!(log.starts_with("<4>ordain: warning") && log.contains("\n<4> WARN all servers stop"), "{log}");
+    assert!(log.starts_with("<4>ordain: warning") && log.contains("\n<4> WARN all servers are stopping"), "{log}");
     assert!(log.lines().all(|line| line.starts_with('<')), "{log}");
     cluster.spawn_by(on_journal(), 1, &[]);
     cluster.wait_log(1, "\n<3>ERROR instance ");

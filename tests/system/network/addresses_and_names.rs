@@ -198,7 +198,7 @@ fn servers_behind_address_translation_need_one_line_in_the_shared_file() {
         for (args, words) in [
             ("config check --set listen=host", "put the line `listen = \"all\"`"),
             ("serve --id 2 --set listen=host", "put the line `listen = \"all\"`"),
-            ("serve", "both --id N and the setting listen"),
+            ("serve", "pass --id N and also set listen"),
             ("serve --id 2 --set server.3.host=10.8.2.2", "this is the host of server 3"),
         ] {
             let (code, said) = run(args);

@@ -103,7 +103,7 @@ fn interrupts_that_the_kernel_manages_fail_neither_apply_nor_check() {
     mock.write("proc/irq/default_smp_affinity", "f");
 
     for apply in ["apply dedicated --stage interrupts", "apply"] {
-        assert!(mock.tune(apply, 0).contains("26/smp_affinity_list was left at 0-3"));
+        assert!(mock.tune(apply, 0).contains("26/smp_affinity_list is still 0-3"));
         let reported = mock.tune("check --stage interrupts", 0);
         assert!(reported.contains("interrupt of nvme0q1") && reported.contains("interrupt of nvme0q2"), "{reported}");
     }

@@ -233,7 +233,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     site.expect("ordain backup standby --follow site-c", 2, "use --follow site-b");
     site.expect(&format!("{FOLLOW} --size 100KiB"), 2, "1 MiB or more");
     let wrong_key = "--follow site-b --timeout 200ms --set key=drill.key";
-    site.expect(&format!("ordain backup standby {wrong_key}"), 2, "another cluster key");
+    site.expect(&format!("ordain backup standby {wrong_key}"), 2, "written with a different cluster key");
     site.expect(&format!("ordain backup second {wrong_key}"), 69, "the key does not match");
     site.expect("ordain backup second --follow site-c --timeout 60s --quota 1GiB", 2, "ledger.backlog");
     site.expect("mkdir plain && ordain backup plain --timeout 60s", 0, "");
@@ -335,6 +335,8 @@ fn a_standby_follows_servers_with_each_release() {
         follower.stop();
         cluster.terminate_all(Span::secs(60)).unwrap();
         let standby = cluster.file("standby");
-        cluster.run(&format!("restore {}", standby.display())).expect(2, "number 50, from the archive");
+        cluster
+            .run(&format!("restore {}", standby.display()))
+            .expect(2, "number 50, the restore point, from the archive");
     });
 }

@@ -82,7 +82,7 @@ fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
     site.expect(
         "cp -a state-1 copy && ordain restore state-1 --lossless --yes $ID --out next",
         0,
-        "is lost\nnext, within",
+        "is lost\nnext, copy the output file to each server's host. Within an hour",
     );
     site.start_all();
     site.send(1..=1);

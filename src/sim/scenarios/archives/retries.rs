@@ -537,7 +537,7 @@ fn retry_once(cluster: &mut Testbed, tx: TxId, token: RetryToken) -> (Result<u64
 #[test]
 fn a_late_retry_at_a_gap_that_may_be_filled_stays_undecided() {
     for fix in [Fix::NameGapInArchives, Fix::AwaitArchivesAtGap] {
-        needs_fix(fix, "is a member", Setup::of(&[AMPLE, OFF, AMPLE]), |cluster| {
+        needs_fix(fix, "is currently a member", Setup::of(&[AMPLE, OFF, AMPLE]), |cluster| {
             let (tx, token, place) = forgotten_transaction(cluster);
             let disk = cluster.machines[C].disk.clone();
             disk.condition.set(Condition::BadSector { file: Some(*cluster.file_with(C, place).start()), offset: 0 });
