@@ -43,10 +43,10 @@ pub(crate) fn differs(given: Instance, running: Instance) -> Error {
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "server {server} reports instance {named}, but most of this cluster's servers report a different id. Check the \
-         address of server {server}. If the address belongs to another cluster, leave that server running, correct the \
-         address, and give that cluster its own key. If server {server} missed an `ordain restore`, stop it and run \
-         `ordain install-successor` on its host"
+        "server {server} reports instance {named}, but most of this cluster's servers report a different id. Either \
+         its address leads to another cluster, or it missed an `ordain restore`. Check the address first. For a wrong \
+         address, stop nothing: correct the address, and give the other cluster its own key. For a missed restore, \
+         stop server {server} and run `ordain install-successor` on its host"
     )
 }
 

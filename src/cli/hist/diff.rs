@@ -38,8 +38,8 @@ The exit status is 1 if the later runs (--after) are slower than the earlier run
 cases:
   - A later run lost a request, or its log is unfinished.
   - The runs used different rates or workloads, or a run used `--rate max`.
-  - A later run was interrupted, unless every earlier run was interrupted too.
-  - A later run had a problem, such as a server that did not answer, unless every earlier run had a problem too.
+  - A later run was interrupted, but at least one earlier run was not.
+  - A later run had a problem (such as a server that did not answer), but at least one earlier run had none.
   - A later run is missing a tag (a named series of latencies) that every earlier run has.";
 
 /// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
@@ -157,10 +157,10 @@ impl Loads {
             return Some("a later run was interrupted; repeat that run".to_owned());
         }
         if let Some(tag) = self.vanished_tags.first() {
-            let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag {tag}"));
+            let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag `{tag}`"));
             return Some(format!(
-                "a later run has too few requests {which} to compare with the earlier runs. If that is expected, \
-                 select the other tags with --tag"
+                "a later run has too few requests {which}, so it cannot be compared with the earlier runs. If that is \
+                 expected, select the other tags with --tag"
             ));
         }
         self.has_new_flaw.then(|| {

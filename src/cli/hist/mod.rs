@@ -45,9 +45,9 @@ increases it.
   - `order` covers `majority` and `promise`, plus the time spent behind earlier requests.
   - `answer` is the time spent queued for the thread that sends the answer.
 
-A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. A request is \
-counted when it fails, so an unanswered request appears when its --timeout expires. If the log or the selected period \
-ends before that timeout, the request counts as unanswered only if it was waiting throughout the final second.
+A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. An \
+unanswered request is logged when its --timeout expires, not when it was sent. Requests that are still waiting at the \
+end of the log or the selected period also count as unanswered, if they have waited for the whole last second.
 
 A log is reported as `unfinished` if the load test was killed or is still running, or if the file was truncated. Such \
 a log does not include the requests that were in flight, so `losses_counted` is false in the JSON output. If you stop \
