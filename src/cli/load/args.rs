@@ -27,9 +27,10 @@ A load test writes real transactions. They use up positions in the global order,
 transactions sooner. Every participant id that the test uses stays in the servers' participant table, whose size is \
 ledger.participants. Each simulated client (--clients) also occupies a session during the test.
 
-Latency is measured from the time a request was scheduled to be sent, so stalls are included. The measurement ends at \
-the first answer, even if the transaction's position is not final yet. With --workload subscribers, it ends when the \
-last subscriber has read the transaction. For a call, it ends when the result arrives.
+Latency is measured from the time a request was scheduled to be sent, so stalls are included. The measurement ends \
+when a server answers. A provisional answer also ends it, although the servers may correct that answer later. With \
+--workload subscribers, the measurement ends when the last subscriber has read the transaction. For a call, it ends \
+when the result arrives.
 
 A refused or unanswered request is `lost`, and counts as slower than any answered request. In JSON, \
 offered_latency_us and offered_service_us include the lost requests. The fields latency_us, service_us and a step's \
@@ -49,9 +50,10 @@ request is enough to miss --target-p99.
 long steps (1/5 each). In JSON, the result is best_rate.
 
 A run misses all targets if you interrupt it, or if the service declines more than half of the calls. It also misses \
-them if a server answers no requests, or if the load generator has to avoid a server for at least 90 % of the run. To \
-test while a server is down, use --server to pick a running server. The report then lists the unused servers next to \
-the targets. In JSON, see workload.declined, servers and warnings.
+them if a server answers no requests, or if the load generator avoids a server for at least 90 % of the run. The \
+generator avoids a server while that server seems slow or down. To test while a server is down, use --server to pick a \
+running server. The report then lists the unused servers next to the targets. In JSON, see workload.declined, servers \
+and warnings.
 
 `host hiccups` shows pauses of the machine that runs the load generator. To measure them, an idle thread wakes every \
 millisecond and records how late it woke. The reported latencies include these pauses. The --hist file stores the \
@@ -63,16 +65,18 @@ in total. `mean` averages all samples, so it reveals a fault that affects only s
 are breakdown.median, breakdown.slowest_hundredth and breakdown.mean. Each contains total_us, parts_us, largest, \
 servers, other_causes and host_paused_us. A column with too few samples is null.
 
-Each row of the breakdown is one part of the latency. If three quarters of the requests that were slow in one part \
-involve the same server or link, the report names that server or link as the cause. This works only if the load is \
-spread over all servers. If a link is blamed for the row `slowest peer`, that link is losing packets.
+Each row of the breakdown is one part of the latency. For each part, the report looks at the requests that were slow \
+there. If three quarters of them involve the same server or link, the report names that server or link as the cause. \
+This works only if the load is spread over all servers. If a link is blamed for the row `slowest peer`, that link is \
+losing packets.
 
 With --workload subscribers, a request counts as `ordered` only once the subscribers have read it. A call counts as \
 `ordered` only once its result arrives. A request that times out before then counts as `unanswered`. A call that fails \
 in the service counts as refused, with the reason `failed`. In JSON, workload.incomplete counts these timeouts and \
 failures by reason, and workload.answer_us is the latency up to the servers' answer.
 
-To use --service, your key needs only write permission. The first id that you list must have a running replica.
+To use --service, your key needs only write permission. The first participant in --service must have a running \
+replica.
 
 The participants of --workload run inside the load generator, and their ids depend on the key that you use. They are \
 not registered, so the servers keep no backlog of unread transactions for them. Our published figures include the \
@@ -139,14 +143,14 @@ pub struct Args {
     /// workload]
     #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
     history: Option<u8>,
-    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). After the run, a server can join the
-    /// cluster only if its release supports this payload size. Some old releases support no payloads, and others only
-    /// 1,024 bytes [default: 0, or 256 with a workload]
+    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). The payloads become part of the
+    /// cluster's state, so afterwards you cannot downgrade to a release that does not support their size. Some old
+    /// releases support no payloads, and others only 1,024 bytes [default: 0, or 256 with a workload]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=LONG_DATA_MAX))]
     data_bytes: Option<usize>,
     /// Keep the transactions in the order in which they are sent. This uses one session, with as many requests in
-    /// flight as all --clients together. After such a run, a server cannot join the cluster if its release is too old
-    /// to support in-order sending
+    /// flight as all --clients together. Once any client has sent in order, you cannot downgrade the servers to release
+    /// 0.1.0, which lacks this feature
     #[arg(long)]
     pub(super) in_order: bool,
     /// The server to send to, or `spread` to use all servers. Retries may go to a different server
@@ -184,8 +188,8 @@ pub struct Args {
     /// Fail if the p99 latency is above this; lost requests count as the slowest [default with --rate max: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
-    /// Fail unless at least this share of the requests is ordered, such as 99.9%. If you give only --target-p99 at a
-    /// fixed rate, 99% must be ordered and every request must be answered [default with --rate max: 100%]
+    /// Fail unless at least this share of the requests is ordered, such as 99.9%. Without this flag, --target-p99 still
+    /// fails a run if any request is unanswered or more than 1% are refused [default with --rate max: 100%]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
     /// The random seed. Runs with the same seed use the same request start times and participants. Sessions and
@@ -235,7 +239,8 @@ impl Args {
         if space > BUILT_IN_MAX && workload.is_some_and(Workload::is_built_in) {
             return Err(Error::usage(format!(
                 "--participant-space {space} is too large, because this workload can run at most {BUILT_IN_MAX} \
-                 participants. To test with more, run several load tests, each with its own key"
+                 participants. To test with more, run several load tests, each with its own key, because each key \
+                 gets different participant ids"
             )));
         }
         shape.participant_space = space;

@@ -67,7 +67,7 @@ impl Assessment {
         if let Some((first, last)) = instances {
             let text =
                 format!("the cluster's state was replaced during the run (instance {first} became instance {last})");
-            warnings.push(text.clone());
+            warnings.push(format!("{text}; someone may have restored, resized or reinitialized the cluster"));
             remarks.push(Remark::Flaw(text));
         }
         if let Some(remark) = declines(report) {
@@ -178,7 +178,8 @@ pub(super) fn server_rows(conditions: &Conditions) -> Vec<(String, String)> {
             _ => "no answers".to_owned(),
         };
         if server.avoided_s >= 0.001 {
-            text += &format!("; avoided by the load generator for {:.3} s", server.avoided_s);
+            let seconds = server.avoided_s;
+            text += &format!("; the load generator avoided it for {seconds:.3} s, because it seemed slow or down");
         }
         rows.push((format!("server {}", server.id), text));
     }

@@ -105,7 +105,7 @@ fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
     }
     let paused = percent_of_total(group, group.host_paused);
     if paused >= PAUSED_PERCENT_MIN {
-        text += &format!("; the load generator's host was paused for {paused} % of the total");
+        text += &format!("; the load generator's host was paused for {paused} % of this latency");
     }
     text
 }
@@ -117,7 +117,9 @@ fn findings(report: &Report, breakdown: &Breakdown) -> Vec<String> {
         let ids: Vec<String> = breakdown.servers_without_times.iter().map(u8::to_string).collect();
         // Their requests may also have failed over to an older server, or their few reports may have been lost.
         let why = match ids.as_slice() {
-            [] => "the timings of some requests were lost, or too many requests were in flight".to_owned(),
+            [] => "the latency of some requests could not be split into parts, because their timings were lost or too \
+                   many requests were in flight"
+                .to_owned(),
             [id] => format!("no timings arrived from server {id} (releases before 0.1.4 do not report them)"),
             _ => {
                 format!("no timings arrived from servers {} (releases before 0.1.4 do not report them)", ids.join(", "))
