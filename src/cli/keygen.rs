@@ -24,8 +24,9 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
 The first example creates a cluster key, from which all other keys are derived. The second creates a key for a client \
-that sends transactions. The third creates the key that participant 12 uses to verify transactions forwarded by that \
-client. The fourth creates a monitoring key, which works only with `ordain status --key` and `ordain top --key`.
+that sends transactions. The third is needed only if that client also sends messages directly to participant 12, \
+which uses the key to verify them. The fourth creates a monitoring key, which works only with `ordain status --key` \
+and `ordain top --key`.
 
 --write, --read, --act and --admin set the client's rights. Each flag replaces the client's entry in the matching \
 access list in the configuration file. The command then reloads the servers on this host. A participant needs both \
@@ -46,7 +47,7 @@ pub struct Args {
     /// 0-9 . _ -
     #[arg(long, value_name = "NAME", group = "derived", conflicts_with = "participant", value_parser = monitor)]
     monitor: Option<String>,
-    /// With --client: create the key that this participant uses to verify transactions forwarded by that client
+    /// With --client: create the key that this participant uses to verify direct messages from that client
     #[arg(long, value_name = "ID", requires = "client")]
     participant: Option<u32>,
     /// The configuration file that names the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
@@ -106,7 +107,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let what = match args.participant {
         Some(participant) => {
             format!(
-                "created the key that participant {participant} uses to verify transactions forwarded by {name}; copy \
+                "created the key that participant {participant} uses to verify direct messages from {name}; copy \
                  the key only to that participant's host"
             )
         }

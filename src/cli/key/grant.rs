@@ -149,17 +149,21 @@ impl Grants {
             let key = row.key;
             let list = row.value.as_str();
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
-                let why = format!("is overridden by {}; grant the right in that override", in_force.origin);
+                let origin = &in_force.origin;
+                let why = format!("is set by {origin}, which overrides the file; add the client to that value instead");
                 return Err(refusal(path, key, &why));
             }
-            if list == "all" || inherits(list) {
-                open_lists.push(format!("{key} is `{}`", if list == "all" { list } else { INHERIT }));
+            if list == "all" {
+                open_lists.push(format!("{key} is `all`"));
+            } else if inherits(list) {
+                let parent = if right == Right::Act { "read.allowed" } else { "act.allowed" };
+                open_lists.push(format!("{key} is `{INHERIT}` (from {parent})"));
             }
             edit.set_right(path, right, &row, name, ids)?;
         }
         if is_any_given && !open_lists.is_empty() {
             edit.warnings
-                .push(format!("{name} may have more rights than you gave it, because {}", open_lists.join(" and ")));
+                .push(format!("{name} may have more rights than you gave it, because {}", open_lists.join(", and ")));
         }
         if !has_fixed_rights && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
             edit.warnings.push(format!(
@@ -216,8 +220,8 @@ impl Edit {
                 path,
                 key,
                 &format!(
-                    "is `{list}`, and changing it automatically could take rights away from other clients. Edit the \
-                     file, and set {key} to the clients that need the right, or to `none`. Then run this command again"
+                    "is `{list}`, which other clients may rely on. Edit {key} by hand: list the clients that need \
+                     this right, or set it to `none`. Then run this command again"
                 ),
             ));
         }
@@ -231,7 +235,8 @@ impl Edit {
         let list = with_entry_replaced(key, list, name, new_entry.as_deref(), &mut self.warnings);
         self.after =
             template::with_value(&self.after, key, if list.is_empty() { "none" } else { &list }).ok_or_else(|| {
-                refusal(path, key, "is not written under its [section] heading in the file; move the setting there")
+                let section = key.trim_end_matches(".allowed");
+                refusal(path, key, &format!("is not in the file's [{section}] section; set `allowed` there"))
             })?;
         Ok(())
     }

@@ -52,11 +52,10 @@ step, and 69 if a server does not respond.
 To undo a step, restore the key file from FILE.previous, copy it to the other hosts, and reload the servers. To undo \
 `end` or `revoke`, you must reload with `ordain key reload --force`.
 
-Make sure that every host has the current key file, because Ordain cannot always detect an outdated file. A server \
-that joins with an empty disk and an outdated key file may accept revoked keys, because its peers tell it about at \
-most eight revocations, and only for client names that it already knows. If one server has at least eight fewer \
-revocations than another, `ordain status --check` assumes that the shorter list is out of date, and does not compare \
-the entries.";
+Make sure that every host has the current key file. A server that starts with an empty disk and an outdated key file \
+may accept revoked keys. It can learn the missing revocations from its peers only if there are at most eight, and it \
+already knows those clients' names. `ordain status --check` can also miss a conflict between two key files: if one \
+has at least eight more revocations, the check assumes that it includes all those of the other.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -76,7 +75,7 @@ enum Step {
     Switch {
         #[command(flatten)]
         which: Which,
-        /// Read the servers' key status from `ordain status --json` on standard input, if this host cannot reach them
+        /// Read the output of `ordain status --json` from standard input, if this host cannot reach the servers
         #[arg(long, conflicts_with = "force")]
         stdin: bool,
         /// Do not check that every server accepts the new key
@@ -91,7 +90,7 @@ enum Step {
         /// How long the old keys must have been unused. Choose a period longer than the longest idle time of any client
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
         quiet_for: Span,
-        /// Read the servers' key status from `ordain status --json` on standard input, if this host cannot reach them
+        /// Read the output of `ordain status --json` from standard input, if this host cannot reach the servers
         #[arg(long, conflicts_with = "force")]
         stdin: bool,
         /// Do not check that the servers and clients use the new key
@@ -174,7 +173,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             if !force {
                 ready::to_end(&witness(*stdin)?, KeyId::of(new_keys.current()), *quiet_for)?;
             }
-            (new_keys, "removed the old key".to_owned(), "remove the old keys from the participants")
+            let next_step = "delete any old `ordain keygen --participant` keys from the participants' hosts";
+            (new_keys, "removed the old key".to_owned(), next_step)
         }
         Step::Revoke { name, force, .. } => {
             // A name that cannot be revoked at all is reported before any server is asked about it.

@@ -80,8 +80,8 @@ fn reload(server: &LocalServer, ring: &Keyring, force: bool) -> Result<(), Error
     let name = &server.name;
     let Some(pid) = server.pid else {
         return Err(Error::unreachable(format!(
-            "the keys were not reloaded: {name} runs on this host, but its process id is not in any stats file. Find \
-             the process id, and pass it to `ordain key reload --pid`"
+            "the keys were not reloaded: {name} runs on this host, but its process id is unknown. Look up the \
+             process id, and pass it to `ordain key reload --pid`"
         )));
     };
     let answer = hand_over(pid, ring, force).map_err(|cause| unanswered(name, &cause))?;
@@ -95,8 +95,8 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
             "{name} is not accepting reload requests. Check that the server has finished starting and is running in \
-             this network namespace. If its release is too old for this command, wait until `ordain status --check` \
-             succeeds, and restart it instead"
+             this network namespace. A server of an older release cannot reload, so restart it instead, once `ordain \
+             status --check` says that a server may be stopped"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
             "{name} did not answer in time, but may still load the keys; check the server's disk, and run `ordain \
