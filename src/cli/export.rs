@@ -22,10 +22,11 @@ pub(super) const HELP: &str = "Examples:
   ordain journal export d/archive-1 --json > order.jsonl
   ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      # shows which source is the newest
 
-If the sources are journals or backups, the command exports the newest source. It prints the transactions in the \
-format of `ordain query stream`. Expired transactions are included if a registered participant has not acknowledged \
-them. The command then lists the registered participants, in the format of `ordain participant list --votes`. If a \
-journal is damaged, the command reads from the newest intact checkpoint until it reaches the damage.
+If the sources are journals or backups, the command exports only the newest one. It prints the transactions in the \
+format of `ordain query stream`. These sources hold only recent transactions, plus any older ones that a registered \
+participant has not acknowledged. The command then lists the registered participants, in the format of `ordain \
+participant list --votes`. If a journal is damaged, the command reads from the newest intact checkpoint until it \
+reaches the damage.
 
 If the sources are archives, the command prints every transaction, including those that a restore discarded. If the \
 cluster has been restored, the command prints the history of each instance id separately. It warns about order numbers \
@@ -54,16 +55,21 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     let backlogs: Vec<_> = ledger.backlogs().collect();
     let older = lines_past_retention(ledger, json)?;
     if retained_from.get() > 1 {
-        let kept = older.len();
+        let exception = match older.len() {
+            0 => String::new(),
+            1 => ", except for 1 that a registered participant has not acknowledged".to_owned(),
+            kept => format!(", except for {kept} that a registered participant has not acknowledged"),
+        };
         out::note(format_args!(
-            "ordain: the export is complete only from order number {retained_from}, because older transactions have \
-             expired. It also includes {kept} older transactions that a registered participant has not acknowledged"
+            "ordain: the export is complete only from order number {retained_from}. Older transactions have expired \
+             and are left out{exception}"
         ));
     }
     if let count @ 1.. = recovered.undecided() {
+        let (what, them) = if count == 1 { ("transaction that was", "it") } else { ("transactions that were", "them") };
         out::note(format_args!(
-            "ordain: the export omits {count} transactions that were still in progress. These files do not show \
-             whether the cluster went on to order those transactions"
+            "ordain: the export omits {count} {what} still in progress. These files do not show whether the cluster \
+             went on to order {them}"
         ));
     }
     for line in older.values() {

@@ -90,7 +90,8 @@ impl Servers {
         if !is_in_time {
             out::note(
                 "ordain: warning: the servers' archives are not ready yet, because the disk is slow. You can use the \
-                 cluster now, but it supports fewer services until the archives are ready",
+                 cluster now, but each service that starts before they are ready reserves memory for its backlog, so \
+                 fewer services will fit",
             );
         }
         Ok(())
