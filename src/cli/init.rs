@@ -156,8 +156,8 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     );
     if args.production {
         out::note(format_args!(
-            "Clients have no rights yet. To create a key for a client and grant it access to the participants (shards) \
-             in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
+            "Clients have no rights yet. To write a new client key to FILE and grant it access to the participants \
+             (shards) in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
             out::quoted(&config)
         ));
         out::note(format_args!(

@@ -155,7 +155,7 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
             "there is no journal or archive in {}{missing}. Specify a server's journal.dir, archive.dir or state \
-             directory. A server with journal.on = false saves its state there only when it stops cleanly",
+             directory. With journal.on = false, there is nothing to check until the server has stopped cleanly",
             report.dir
         )));
     } else {
@@ -238,7 +238,10 @@ impl Report {
         let Self { records, blocks, bytes, allocated_bytes, files, torn_tail_bytes: torn, .. } = self;
         let checkpoint = self.checkpoint.as_ref();
         let verdict = match (&self.damage, checkpoint) {
-            (Some(damage), _) => format!("DAMAGED: {damage}. Check the disk. Do not replace the journal with a backup"),
+            (Some(damage), _) => format!(
+                "DAMAGED: {damage}. Check the disk. Do not replace the journal with an older copy, because the server \
+                 would forget votes that the other servers rely on"
+            ),
             (None, None) => {
                 "INCOMPLETE: the journal has no complete checkpoint, so nothing can be recovered from it".to_owned()
             }
@@ -268,7 +271,7 @@ impl Report {
                 "",
                 checkpoint.filter(|checkpoint| checkpoint.entries_after > 0).map(|checkpoint| {
                     let most = checkpoint.last_order.saturating_add(checkpoint.entries_after);
-                    format!("the journal ends at order number {most} or earlier")
+                    format!("the journal ends at order number {most} or earlier (not every entry is a transaction)")
                 }),
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),

@@ -48,7 +48,10 @@ impl Part {
         for (source, zero) in sources.iter().zip(&zeros) {
             if !source.log.series.is_empty() && !source.has_chosen() {
                 let contents = source.contents(*zero);
-                out::note(format_args!("ordain: nothing in this log matches your filters: {contents}"));
+                let untagged = source.log.series.iter().filter(|series| series.tag.is_none()).count();
+                let is_mixed = untagged > 0 && untagged < source.log.series.len();
+                let legend = if is_mixed { " (`-` means rows without a tag)" } else { "" };
+                out::note(format_args!("ordain: nothing in this log matches your filters: {contents}{legend}"));
             }
         }
         Ok((sources, zeros))
@@ -151,7 +154,8 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     }
     if source.assumed_base.is_some() {
         note(
-            "assuming that the first rows were written just before the rest, because no header gives their start time",
+            "no header gives the start time of the first rows, so they are assumed to end exactly where the dated rows \
+             begin",
         );
     }
     if source.log.is_cut {

@@ -25,9 +25,9 @@ const EXAMPLES: &str = "Examples:
 
 In --from and --to, a relative time such as 10s counts from the start of each log. Use --rows to see these times.
 
-Refused and unanswered requests are lost, and count as slower than any answered request. A percentile that falls \
-among them is shown as `lost`. The `refused` and `unanswered` columns appear only if a log has lost requests or is \
-unfinished.
+A request counts as lost if it was refused or never answered. Lost requests rank as slower than any answered request, \
+and a percentile that falls among them is shown as `lost`. The `refused` and `unanswered` columns appear only if a log \
+has lost requests or is unfinished.
 
 In the JSON output, `offered_latency_us` includes the lost requests. `latency_us` and `mean_us` cover only the \
 answered requests, so these two fields can look better when requests are lost.";
