@@ -56,8 +56,8 @@ pub(super) fn notes(
         );
     } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
-            "this load test uses up sequence numbers of participants {ids}, so real participants with those ids may \
-             stall. Use --test-ids to avoid this"
+            "this load test uses up sequence numbers of participants {ids}. A real participant with one of those ids \
+             may stall, waiting for the test's transactions. Use --test-ids to avoid this"
         ));
     }
     let Rate::PerSecond(rate) = args.rate else {
@@ -102,9 +102,9 @@ fn table(shape: Shape, requests: f64, config: &Config) -> Option<String> {
     let capacity = config.settings().ledger.participants;
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
-            "this load test leaves up to {} participant ids in a table that can store only {} (ledger.participants). \
-             If the table fills up, the servers refuse transactions for new participants. Lower --participant-space to \
-             use fewer ids",
+            "this load test creates up to {} participant ids, which stay in the servers' participant table afterwards. \
+             The table's capacity is {} ids (ledger.participants). If the table fills up, the servers refuse \
+             transactions for new participants. Lower --participant-space to use fewer ids",
             grouped(ids.round()),
             grouped(capacity)
         )

@@ -50,8 +50,8 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
     // Up to 1 % of foreign transactions get no warning: they may be the last of an earlier load.
     if 100 * summary.foreign > offered {
         warnings.push(format!(
-            "the participants also read {} transactions from another load test with this key. The extra reads can \
-             distort the results, so give each load test its own key",
+            "this test also received {} transactions from another load test that uses the same key. The extra traffic \
+             can distort the results, so give each load test its own key",
             grouped(summary.foreign)
         ));
     }

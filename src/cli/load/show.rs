@@ -251,7 +251,7 @@ fn table_under(report: &Report, conditions: &Conditions) -> String {
     }
     if report.provisional > 0 {
         text += &format!(
-            "provisional   {} positions reported early: {} later confirmed, {} corrected\n",
+            "provisional   {} answers came before the position was final: {} later confirmed, {} corrected\n",
             grouped(report.provisional),
             grouped(report.confirmed),
             grouped(report.corrected)
@@ -368,8 +368,8 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "these were never sent, because of backpressure from the servers or a full socket buffer. Unless the \
-             cluster was down or this host paused, lower --rate",
+            "never sent, because of backpressure from the servers or a full socket buffer; lower --rate. An outage or \
+             a pause of this host can also cause this",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
@@ -379,8 +379,7 @@ fn remedy(refusal: &str) -> Option<&'static str> {
                  --test-ids"
             }
             Cause::Forbidden => {
-                "the write.allowed setting does not let this key write to these participants; see `ordain keygen \
-                 --write`"
+                "this key may not write to these participants; add it to the servers' write.allowed setting"
             }
             Cause::DataTooLong => {
                 "the payloads are too large; raise write.data_max on all servers, lower --data-bytes, or use smaller \
@@ -415,7 +414,8 @@ fn remedy(refusal: &str) -> Option<&'static str> {
 
 /// What to do when the session table is full.
 const SESSIONS_FULL: &str = "too many client sessions are open. Keep --clients below ledger.sessions_per_key, or wait \
-     for the sessions of earlier runs to expire (60 s by default). The cluster-wide limit is ledger.sessions";
+     for the sessions of earlier runs to expire, which takes 60 s by default. The limit for all keys together is \
+     ledger.sessions";
 
 #[cfg(test)]
 mod tests {
