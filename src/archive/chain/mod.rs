@@ -44,7 +44,12 @@ pub struct Fork {
 
 impl fmt::Display for Fork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the first history has transaction {}, whereas the second has {}", self.ours, self.theirs)
+        let lead = if self.ours.order == self.theirs.order {
+            "they give the same order number to different transactions. The"
+        } else {
+            "the"
+        };
+        write!(f, "{lead} first history has transaction {}, whereas the second has {}", self.ours, self.theirs)
     }
 }
 

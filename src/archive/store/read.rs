@@ -268,9 +268,10 @@ impl<F: Files> Store<F> {
         }
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
-            "reads of participant {participant}'s older transactions are being redirected to other servers. This \
-             server's archive has a gap after order number {}, where the participant may have expired and restarted \
-             its sequence numbers. If every server has this gap, read by order number instead",
+            "reads of participant {participant}'s older transactions are being redirected to other servers, because \
+             this server's archive has a gap after order number {}. The participant may have expired during the gap \
+             and started again at sequence number 1, so its older sequence numbers are ambiguous. If every server has \
+             this gap, read by order number instead",
             file.last
         ));
     }

@@ -47,10 +47,10 @@ payloads and ids, and the participants' sequence numbers, registrations and back
 transaction that was acknowledged before the command began. Ordering continues during the backup. The state crosses \
 the network encrypted, unless `encryption` is off.
 
-Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. It recognizes \
-them by the current instance id. A backup with another id must have been taken with one of this cluster's keys. That \
-backup must also list the same server addresses, unless this cluster was restored from that instance. If the cluster \
-has been reinitialized, --keep also keeps the last backup from before the reinitialization.
+Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. A backup \
+counts as this cluster's if it has the current instance id. It also counts if it was taken with one of this cluster's \
+keys, and either lists the same server addresses or comes from an instance that this cluster was restored from. If \
+the cluster has been reinitialized, --keep also keeps the last backup from before the reinitialization.
 
 The command needs the cluster key. The file is not encrypted, and only its owner may read it. It includes the key \
 revocations that this host knows about. It does not include the keys or the configuration, so back those up \
@@ -122,7 +122,7 @@ fn cursor(name: &str) -> Result<CursorId, String> {
 }
 
 fn bytes(text: &str, least: u64) -> Result<u64, String> {
-    let allowed = format!("allowed: {} or more (bytes, or with KiB, MiB, GiB)", size(least));
+    let allowed = format!("give a size of {} or more, in bytes or with the unit KiB, MiB or GiB", size(least));
     let bytes = units::read(text, Measure::Size).map_err(|flaw| format!("{flaw}; {allowed}"))?;
     if bytes >= least { Ok(bytes) } else { Err(allowed) }
 }
@@ -161,8 +161,8 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let site = site::of(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
-            "ordain: warning: the backup will list only the revoked keys in the key file, so a restored cluster might \
-             accept other revoked keys. A server's own list of revoked keys cannot be read: {problem}"
+            "ordain: warning: the backup may be missing some key revocations, so a restored cluster might accept a \
+             revoked key. Only the revocations in the key file are included, because of this error: {problem}"
         ));
         Revoked::of_keys(&site.ring)
     });
