@@ -43,7 +43,7 @@ impl Summary<'_> {
             let number = ledger.last_order().next();
             sides.push(format!("the first transaction lost is number {number} at {}", rfc3339(time)));
         }
-        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(" and ")))
+        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join("; ")))
     }
 
     fn kept(&self) -> String {
@@ -78,9 +78,11 @@ impl Summary<'_> {
             });
         }
         if needed.is_empty() {
-            return Some(format!("order numbers {held}; no registered reader needs them"));
+            return Some(format!(
+                "found order numbers {held}; keeping them is optional, as no registered reader needs them"
+            ));
         }
-        Some(format!("order numbers {held}; at least {needed} will be kept, because registered readers need them"))
+        Some(format!("found order numbers {held}; registered readers need numbers {needed}, so those will be kept"))
     }
 
     fn lost(&self) -> String {
@@ -91,10 +93,10 @@ impl Summary<'_> {
         let mut loss = format!("everything that the original cluster ordered after number {last}");
         let undecided = self.plan.recovered.undecided();
         if undecided > 0 {
-            loss += &format!(". The sources also hold {undecided} transactions that have no order number yet");
+            loss += &format!(", and {undecided} transactions in the sources that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". If you are sure that none of the source journals is an old copy, add --lossless to lose nothing";
+            loss += ". To lose nothing, add --lossless, but only if you are sure that no source journal is an old copy";
         }
         loss
     }

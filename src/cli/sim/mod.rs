@@ -618,8 +618,8 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          late retries answered\n\
          archive gaps  {archive_holes:>12}   archives had gaps; {archives_unreadable} archives were unreadable, \
          {archives_full} full, {archives_short} very small, {hosts_replaced} on replaced hosts\n\
-         stalls        {archive_stalls:>12}   of all archives at once; {shared_holes} reports of a gap in every \
-         archive\n\
+         stalls        {archive_stalls:>12}   times all archives stalled at once; {shared_holes} reports of a gap in \
+         every archive\n\
          records read  {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
@@ -628,8 +628,8 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          power cuts    {power_cuts:>12}   {power_cuts_of_all} hit all servers; {stops_of_all} full shutdowns, \
          {disk_failures} failed disks, {journals_spoilt} damaged journals\n\
          slow syncs    {slow_syncs:>12}   of up to several seconds, in {with_slow_disks} schedules\n\
-         disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, \
-         {disks_back} returned later\n\
+         disks         {disks_missing:>12}   were missing at startup; {disks_unreadable} were unreadable, \
+         {disks_swapped} swapped, {disks_back} returned later\n\
          restores      {restores:>12}   from journals or backups; {rollbacks} rollbacks of all disks\n\
          older builds  {with_releases:>12}   schedules had an older release; a minority of the servers stayed broken \
          in {with_lasting_faults} schedules\n\
