@@ -17,16 +17,17 @@ use crate::flags::{Ids, OneServer, ids};
 use crate::out;
 
 const EXAMPLES: &str = "Examples:
-  ordain new-instance --config d/ordain.toml --id 1                before a first start, with bootstrap = manual
-  ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
-  ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
+  ordain new-instance --config d/ordain.toml --id 1                           prepare server 1 for its first start
+  ordain new-instance --config d/ordain.toml --id 1 --vacant 3                the same, but without server 3
+  ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee    discard the history with this id
 
 An instance is a cluster's transaction history, starting at order number 1. Each instance has a unique id. After \
-`ordain init --production`, run this command once for each server, before its first start.
+`ordain init --production` (which sets bootstrap = manual), run this command once for each server, before its first \
+start.
 
-After that, you need this command only to start over with an empty history. You may have to do so if a majority of the \
-servers lose their state. Every server then logs that the instance is lost. After a clean stop, or after a crash with \
-the journal enabled, just start the servers. They resume where they left off.
+After that, you need this command only to start over with an empty history, for example because a majority of the \
+servers have lost their state. In that case, every server logs that the instance is lost. You do not need it after a \
+clean stop, or after a crash with the journal enabled: just start the servers, and they resume where they left off.
 
 A new instance starts empty. Order numbers restart from 1, and clients are notified. To continue from a surviving \
 server or a backup instead, see `ordain restore --help`.
@@ -60,16 +61,16 @@ pub struct Args {
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
-const ON_DISK: &str = "This server's state is still on disk. If a majority of the servers still have their state, just \
-     start those servers, and the cluster resumes where it left off. ";
+const ON_DISK: &str = "This server's state is still on disk, so try starting the servers first: the cluster \
+     resumes as long as a majority of them have their state. ";
 
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
         "nothing was changed. This command would discard server {id}'s transaction history (instance {held}). \
-         {on_disk}Continue only if a majority of the servers have lost that history. If a server is still running, \
-         back it up with `ordain backup FILE --server N` before you stop it. Then confirm with --yes {held}"
+         {on_disk}Continue only if a majority of the servers have lost that history. Before you stop any running \
+         server, back it up with `ordain backup FILE --server N`. Then confirm with --yes {held}"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error(
@@ -195,8 +196,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::line(format_args!("server {id} is ready to form a new cluster{without}"))?;
         if let Some(named) = args.confirmed.yes.first() {
             out::note(format_args!(
-                "ordain: instance {named} was not discarded, because this host has no record of it. If server {id} ran \
-                 on another host, run this command there"
+                "ordain: there was nothing to discard, because this host has no record of instance {named}. If server \
+                 {id} ran on another host, run this command there"
             ));
         }
     } else {

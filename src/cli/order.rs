@@ -50,12 +50,12 @@ pub struct Args {
     /// How many earlier transactions to list for each participant
     #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
-    /// Also wait up to --timeout for each participant's result, and print the results. If a participant publishes
-    /// several results for one transaction, NUMBER selects which result to print [default: 0]
+    /// Also wait up to --timeout for each participant's result, and print the results. A participant can publish
+    /// several results for one transaction, numbered 0 to 255; NUMBER selects one of them [default: 0]
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
     outcome: Option<u8>,
-    /// Print the transaction's likely position early, and then its final position. The early position requires the
-    /// server setting insurance.mode = deadline
+    /// Print a provisional position for the transaction while waiting for its final position. The servers send
+    /// provisional positions only with the setting insurance.mode = deadline
     #[arg(long)]
     provisional: bool,
     /// Print the result as one line of JSON, in the format that `ordain verify` reads. With --provisional, any
@@ -347,8 +347,8 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
 pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
     if args.tx.is_some() && args.retry_token.is_none() {
         out::note(
-            "ordain: the retry command below contains a new --retry-token. If you have submitted this transaction id \
-             before, replace that token with the one from your first attempt",
+            "ordain: if this was not your first attempt with this --tx, use the first attempt's --retry-token in the \
+             command below. The token shown there may not detect earlier attempts",
         );
     }
     match &args.data_file {
@@ -411,10 +411,12 @@ fn text(tx: TxId, place: &Place, took: Span, proof: Option<Proof>) -> String {
         took.get() / 1_000
     );
     for part in place.parts() {
-        text += &format!("participant {:>10}  sequence {:>10}  after", part.id, part.seq);
-        if part.history.is_empty() {
-            text += if part.seq.get() == 1 { " nothing" } else { " (no history requested)" };
-        }
+        text += &format!("participant {:>10}  sequence {:>10}  ", part.id, part.seq);
+        text += match (part.history.is_empty(), part.seq.get()) {
+            (true, 1) => "(its first transaction)",
+            (true, _) => "(no history requested)",
+            (false, _) => "after",
+        };
         for (order, tx) in part.history {
             text += &format!(" {order}:{tx}");
         }

@@ -160,7 +160,7 @@ impl Targets {
         let took = report.seconds;
         let planned = seconds(duration);
         (took > 1.05 * planned + slack_s)
-            .then(|| format!("the cluster fell behind: it took {took:.3} s to finish a {planned} s test"))
+            .then(|| format!("the cluster could not sustain the rate: a {planned} s test took {took:.3} s"))
     }
 }
 
