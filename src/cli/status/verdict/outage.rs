@@ -14,7 +14,7 @@ use crate::status::report::Report;
 /// It mentions the key because servers ignore a client with the wrong one.
 const CHECK_REACHABILITY: &str = "check that this host can reach their client ports (UDP) and has the same cluster key";
 
-const GONE_FOR_GOOD: &str = "if the servers' disks are permanently lost, see `ordain restore --help` to recover, or \
+const GONE_FOR_GOOD: &str = "If the servers' disks are permanently lost, see `ordain restore --help` to recover, or \
      `ordain new-instance --help` to start over at order number 1";
 
 /// Why too little is known of most servers.
@@ -58,18 +58,18 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let id = lost.id.unwrap_or(0);
     let instance = lost.instance.as_deref().unwrap_or("unknown");
     let has_parent = |server: &Report| is_live(server) && of_order(server, "parent").is_some_and(|parent| parent != 0);
-    let install = if servers.iter().any(has_parent) {
+    let do_not = if servers.iter().any(has_parent) {
         "If you have just run a restore, stop the servers that do not have the restored state, and run `ordain \
-         install-successor` on their hosts. "
+         install-successor` on their hosts. Otherwise, do not"
     } else {
-        ""
+        "Do not"
     };
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the state of instance {instance} is lost. {install}Do not stop a server until you have saved its data. On \
-             every server, check that journal.dir is correct and that its disk is mounted. If the journals are really \
-             gone, see `ordain restore --help` to recover, or `ordain new-instance --help` to start over at order \
-             number 1"
+            "the state of instance {instance} is lost. {do_not} stop a server until you have saved any state that it \
+             still has, with `ordain backup FILE --server N`. On every server, check that journal.dir is correct and \
+             that its disk is mounted. If the journals are really gone, see `ordain restore --help` to recover, or \
+             `ordain new-instance --help` to start over at order number 1"
         )
     } else {
         format!(
@@ -117,16 +117,17 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
     let reported = reported_lack_of_votes(servers, heirs.is_some());
     // What the journals show of their disks is more precise than the outage that a member reports.
     let votes = bad_disks(servers).or_else(|| reported.map(Outage::words));
-    let mut parts: Vec<String> = heirs.into_iter().chain(votes.clone()).collect();
+    let parts: Vec<String> = heirs.into_iter().chain(votes.clone()).collect();
     if parts.is_empty() {
         return None;
     }
+    let mut sentences = vec![parts.join("; ")];
     if !absent.is_empty() {
-        parts.push(format!("{absent}, so start the servers that are down"));
+        sentences.push(format!("Start the servers that are down: {absent}"));
     } else if votes.is_none() {
-        parts.push("if this persists, check whether UDP gets through between the servers".to_owned());
+        sentences.push("If this persists, check whether UDP gets through between the servers".to_owned());
     }
-    Some(parts.join("; "))
+    Some(sentences.join(". "))
 }
 
 /// Of the reported outages in which votes are lacking, the one with the highest number.
@@ -148,15 +149,17 @@ fn reported_lack_of_votes(servers: &[Report], has_heirs: bool) -> Option<Outage>
 pub(super) fn why_not(servers: &[Report]) -> String {
     // The first cause that applies is named, so the specific ones come before the general ones.
     let absent = absent(servers);
-    let mut found: Vec<String> = super::findings::unresolved(servers).collect();
+    let found: Vec<String> = super::findings::unresolved(servers).collect();
     if !found.is_empty() {
+        let mut sentences = vec![found.join("; ")];
         if !absent.is_empty() {
-            found.push(format!("{absent}. Ordering may resume once the servers that are down are running again"));
+            sentences.push(format!("Also, {absent}"));
+            sentences.push("Ordering may resume once the servers that are down are running again".to_owned());
         }
         if of_lost(servers).is_some() {
-            found.push(GONE_FOR_GOOD.to_owned());
+            sentences.push(GONE_FOR_GOOD.to_owned());
         }
-        return found.join("; ");
+        return sentences.join(". ");
     }
     if let Some(lost) = of_lost(servers) {
         return lost;

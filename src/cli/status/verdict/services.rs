@@ -36,7 +36,11 @@ pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Optio
 fn full_votes(servers: &[Report]) -> Option<String> {
     let lag = fullest(servers).find(stops_service)?;
     let service = votes::service_of_companion(lag.cursor)?;
-    Some(format!("service {service} may stall, because its backlog of commit votes is full: {}", Lag::warning(&[lag])?))
+    Some(format!(
+        "service {service} may stall, because its commit votes are piling up. The votes are stored under a separate \
+         participant id, and {}",
+        Lag::warning(&[lag])?
+    ))
 }
 
 /// The trouble, if replicas of services have stopped.

@@ -43,9 +43,9 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
     second_processes
         .map(|second| {
             format!(
-                "two processes claim to be server {}: the process at {} is not allowed to join. Leave the other \
-                 process running. If the rejected process belongs to this cluster, give it its own server id. If it \
-                 belongs to another cluster, give that cluster its own key",
+                "two processes claim to be server {}: the process at {} is not allowed to join. Do not stop the \
+                 process that has already joined. If the rejected process belongs to this cluster, give it its own \
+                 server id. If it belongs to another cluster, give that cluster its own key",
                 second.id, second.address
             )
         })
@@ -160,13 +160,13 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     let absence = Absence::of(server);
     let heard_by = heard_by(server, all);
     if server.not_told == Some("no_key") && !absence.is_certain() {
-        let heard = heard_by.map_or_else(String::new, |by| format!(", but server {by} can reach it"));
-        let advice = ": run `ordain status` on that server's host, or copy the key to this host";
+        let heard = heard_by.map_or_else(String::new, |by| format!(". Server {by} can reach it"));
+        let advice = ". To check it, run `ordain status` on its host, or copy the key to this host";
         let fix = if server.denied.is_some() { "" } else { advice };
         return format!("server {id} {}{heard}{fix}", Absence::NotAsked.words());
     }
     if let Some(by) = heard_by {
-        return format!("server {id} does not answer this host, but server {by} can reach it: {CHECK_THIS_HOST}");
+        return format!("server {id} does not answer this host, although server {by} can reach it: {CHECK_THIS_HOST}");
     }
     if matches!(absence, Absence::Silent | Absence::Left) {
         return of_silent(id, absence, all);
@@ -176,6 +176,7 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
         Absence::Stale => {
             "it does not answer queries either, so check whether its host is overloaded or its container is paused"
         }
+        Absence::Starting => "wait for it to finish. If this persists, read its log",
         _ if absence.has_ended() => "start it again",
         _ => "check its host and the network, and start it again if it has died",
     };
@@ -185,7 +186,7 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
 /// Describes a server from which nothing has come. Silence has many causes, so only those with evidence are named.
 fn of_silent(id: u64, absence: Absence, all: &[Report]) -> String {
     let advice = if is_heard(id, all) {
-        "it is running, because a peer still receives its traffic. Check the network path to the server".to_owned()
+        "a peer still receives its traffic, so it must be running. Check the network path to the server".to_owned()
     } else if absence == Absence::Left {
         "start it again. If it is already running, read its log".to_owned()
     } else if let Some(doubter) = doubter(id, all) {
