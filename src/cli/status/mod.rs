@@ -50,9 +50,10 @@ const HELP: &str = "Examples:
 The first line says whether the cluster is ordering transactions. Each server
 then has a row with its last order number, its rates, its latency, and its
 failure timeout (D). Latency is measured over the last full second, from a
-request's timestamp until the request was ordered. Servers on this host are read
-from `server-N.stats` in their `state_dir`, and the others are queried with the
-cluster key. A dead server's metrics are from at most 0.1 s before it exited.
+request's timestamp until the request was ordered. For a server on this host,
+the command reads `server-N.stats` in its `state_dir`. It queries the other
+servers with the cluster key. A dead server shows the last metrics that it
+wrote, at most 0.1 s before it exited.
 
 If a journal is on, a second table shows how far each disk is behind, and how
 long a sync takes. The state `restarted` means that a server has recovered from
@@ -96,9 +97,9 @@ and null means unknown.
   second_process the id and address of a process that uses the id of a live peer
   slow           the servers that this server considers slow. set_aside:
                  ordering does not wait for the slow server; cause: network or
-                 host; response_us: its response time; given_up: what the
-                 cluster loses if that server cannot keep up, either speed
-                 (ordering waits) or spare_vote (do not stop another server)
+                 host; response_us: its response time; given_up: set if that
+                 server cannot keep up. It is speed (ordering waits for that
+                 server) or spare_vote (no other server may be stopped)
   limits         the usage (used) and limit of participant_ids and sessions.
                  principal_ids and principal_sessions give the same figures for
                  the principal that uses the most
@@ -112,9 +113,9 @@ and null means unknown.
                  incoming delay; over_d: how many messages between servers took
                  longer than D, out of `completions`
   insurance      the current failure handling: off, quorum or deadline.
-                 Two more values mean that provisional answers are suspended:
+                 While deadline mode cannot send provisional answers, it is
                  deadline_without_clock (cluster time is not trusted, or is far
-                 behind the timestamps) and deadline_without_bound (D is
+                 behind the timestamps) or deadline_without_bound (D is
                  unknown, or has reached bound.ceil)
   provisional    answers sent before they were final. corrected: how many were
                  wrong; misorders: how often the provisional order differed from
@@ -134,8 +135,9 @@ and null means unknown.
                  target_ns: the target lag; shares: the busiest principals
   retention      how many seconds of records (records_s) and transaction ids
                  (ids_s) are retained, or null if none has been dropped yet.
-                 retries_checked: a retry that arrives after that time is
-                 answered from an archive or refused, and never ordered twice
+                 retries_checked: if true, a retry that is too old for what is
+                 retained is never ordered twice. It is answered from an
+                 archive, or refused
   data           payloads. in_force: the cluster has had a payload or a
                  registered participant, so older releases cannot join;
                  retained_bytes out of limit_bytes; offers: each server's
@@ -187,7 +189,7 @@ and null means unknown.
   eps_ns         the clock error bound. For a peer, it is the sum of both
                  servers' errors, or null if either clock is not trusted. For
                  this server, it is the largest such sum, or null if its clock
-                 is not trusted. The server adds this bound to D once
+                 is not trusted. Deadlines allow for D plus this bound
   peers          heard: ms since the peer was last heard, or null if never;
                  one_way_fault: the peer is heard, but has not heard this server
                  for 1 s; delay_us: the one-way delay, if both servers trust

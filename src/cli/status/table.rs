@@ -56,7 +56,8 @@ fn head(report: &Report, page: &mut Page) {
         (None, _) => return page.line(format_args!("server {id} of {servers}: {}", Absence::of(report).words())),
     };
     let state = report.state.unwrap_or("unknown");
-    let state = if report.running == Some(true) && !is_frozen { state.to_owned() } else { format!("was {state}") };
+    let state =
+        if report.running == Some(true) && !is_frozen { state.to_owned() } else { format!("last state: {state}") };
     page.line(format_args!("server {id} of {servers}: {life}; {state}"));
     let written = report.written_ago_ms.map_or_else(|| "never".to_owned(), |ms| format!("{} ago", long(ms)));
     page.line(format_args!(
@@ -131,7 +132,11 @@ fn clock_lines(report: &Report, page: &mut Page) {
 }
 
 fn engine_lines(report: &Report, page: &mut Page) {
-    page.line(format_args!("  engine     {}; {}", or_dash(report.engine.as_ref()), or_dash(report.waiting.as_ref())));
+    page.line(format_args!(
+        "  engine     {}; when idle: {}",
+        or_dash(report.engine.as_ref()),
+        or_dash(report.waiting.as_ref())
+    ));
     let sum = |name| -> u64 {
         let blocks = report.metrics.iter().filter(|(block, _)| block.starts_with("io."));
         blocks.filter_map(|(_, metrics)| metrics.get(name)?.as_u64()).sum()
@@ -294,7 +299,7 @@ fn bound(report: &Report, page: &mut Page) {
     page.line(format_args!("  timeout    the failure timeout is {}{parts}", or_dash(report.d_ns.map(readable))));
     page.line(format_args!(
         "             {over} of {all} messages exceeded the timeout plus the clock error\n             \
-         (their times include disk writes)"
+         (time spent writing to disk counts toward a message's delay)"
     ));
 }
 

@@ -22,7 +22,7 @@ pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
         && majority_offset < 0
         && !older.is_empty()
     {
-        *warning += &format!(". Upgrade {} before you reset cluster time, or the reset will not work", named(older));
+        *warning += &format!(". This restart corrects cluster time only if you upgrade {} first", named(older));
     }
     let lead = live().filter_map(|server| of_order(server, "timestamp_lead_ns")).max();
     of_cluster.into_iter().chain(lead.and_then(timestamps_ahead)).chain(of_hosts).collect()
