@@ -44,17 +44,17 @@ const ADD: &str = "Examples:
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
 Register a participant before you send it any transactions. The servers then keep its unacknowledged transactions in a \
-backlog. If you register it later, the backlog starts with recent transactions that the servers still have, up to half \
-of the backlog's capacity. All backlogs together must fit in `ledger.backlog`.
+backlog. If you register it later, the servers fill up to half of its quota with its recent transactions, if they \
+still have them. All backlogs together must fit in `ledger.backlog`.
 
 In a backlog, a transaction takes 35 bytes, plus 12 bytes per participant. A payload adds its own size and 8 bytes. \
 The total is stored in 64-byte cells that hold 60 bytes each. So a transaction with two participants and a 256-byte \
 payload takes 384 bytes.
 
 A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
-until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which also holds transactions \
-until a reader acknowledges them. All of a participant's cursors share one quota. To change the quota, pass --quota, \
-and name any one of the cursors with --cursor.";
+until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, and the servers wait for that \
+cursor too. All of a participant's cursors share one quota. When you change it with --quota, name any existing cursor \
+with --cursor, so that you do not add an unnamed one.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -76,10 +76,10 @@ service. The command is safe to repeat.
 
 If the call is a retry of an earlier call with the same id, only the retry fails. The earlier call is not undone.
 
-Take care if other shards use this service's decision on the call (its verdict), but commit separately. If the service \
-has already sent the verdict, this command replaces it with a failure, but does not undo the changes on those shards. \
-Any replica of those shards that reaches the call later will stop. You must then rebuild that replica from a copy of \
-another replica's database.";
+Take care with shards that commit separately from this service but use its decision on the call (its verdict). If the \
+service has already sent the verdict, this command replaces it with a failure, but does not undo the changes on those \
+shards. Any replica of those shards that reaches the call later will stop. You must then rebuild that replica from a \
+copy of another replica's database.";
 
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
@@ -122,8 +122,9 @@ enum Command {
     Add {
         #[command(flatten)]
         which: Which,
-        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota. If archiving is
-        /// enabled, a new participant has no quota. Otherwise, its quota is 1/16 of ledger.backlog [default: unchanged]
+        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota. An existing
+        /// participant keeps its quota if you omit this flag. A new one gets no quota when archiving is enabled, and
+        /// 1/16 of ledger.backlog otherwise
         #[arg(long, value_name = "SIZE", value_parser = quota)]
         quota: Option<u64>,
         /// Start a new cursor after this sequence number [default: the position of the participant's slowest reader]
@@ -320,8 +321,8 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
             "However, the call may still succeed. A replica may already have run it speculatively while waiting for an \
-             earlier multi-shard call. In that case, the replica's result overrides this command. To find out, restart \
-             the replicas and run this command again."
+             earlier multi-shard call. In that case, the replica's result overrides this command. To check, restart \
+             the replicas and run this command again. It reports an error if the call has succeeded."
         ))?;
     }
     Ok(())

@@ -39,11 +39,11 @@ newest source. If you also give a copy of an archive, the restore continues to t
 point that you choose with --to.
 
 If a source is a directory of backups, the command also reads the archive copies in that directory and in its \
-immediate subdirectories. It uses only the history that leads to this cluster's newest backup, even with --to. \
-(`ordain backup --help` says which backups belong to this cluster.) So a second restore does not bring back the \
-transactions that the first restore discarded. To recover those transactions, name the original cluster's backup and \
-archive instead of the directory. If the cluster has started over with a new order, you can still restore its last \
-backup from before then: put that backup's instance id first in --yes.
+immediate subdirectories. It follows the history of this cluster's newest backup (see `ordain backup --help`), so it \
+ignores transactions that an earlier restore discarded, even with --to. To recover those transactions, name the \
+original cluster's backup and archive instead of the directory. If the cluster has started over from order number 1, \
+you can still restore its last backup from before then. --yes takes a list of instance ids: put that backup's id \
+first.
 
 The command also reads the journals in a source's aside-TIME directories. It tells you if a journal or an archive on \
 this host goes beyond the restore point. Without --out, it also copies the newest archive files from the sources to \
@@ -65,7 +65,8 @@ follower is not registered with the restored cluster. To rehearse a failover wit
 --drill.
 
 If the only source is a file from `ordain restore --out`, the command installs that file, as `ordain \
-install-successor` does. To restore from the file instead, pass the file's own instance id to --yes.
+install-successor` does. To use the file as the backup for a new restore instead, pass the file's own instance id to \
+--yes.
 
 Exit status: 0 success; 1 a server is still running, or the sources are not enough for this restore; 2 usage error, or \
 not confirmed; 77 permission denied.";
