@@ -37,8 +37,8 @@ continue with the next order number. This command waits only for the processes o
 exit before you power off their hosts.
 
 If most servers lack the disk space to save their state, the command refuses to run. It never stops a server that \
-belongs to another instance. Old versions that have no journal cannot save their state, so the order is lost if most \
-servers run such a version.
+belongs to another instance (another cluster, or this one after a reset or restore). Some old versions of Ordain \
+cannot save their state, so the order is lost if most servers run such a version.
 
 To avoid downtime, restart one server at a time instead. Before each restart, wait for `ordain status --check \
 --ignore-services` to pass. To start over at order number 1, stop the cluster and run `ordain new-instance` for each \
@@ -164,7 +164,7 @@ fn check_instance(expected: &Expected, known: Option<Instance>, running: Option<
         return Err(instance::differs(known, running));
     }
     let why = instance::disagreement(known, running);
-    Err(Error::no(format!("nothing was stopped: {why}. To stop that instance, add --instance {running}")))
+    Err(Error::no(format!("nothing was stopped: {why}. To stop the running servers anyway, add --instance {running}")))
 }
 
 /// Waits up to [`END_MAX`] for this host's `processes` to end, and prints each server that has stopped. Returns what
@@ -267,7 +267,8 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
         }
         Fate::Ends => {
             "this stop will lose the order, because most servers keep their state in memory only. Order numbers that \
-             clients have already received stay valid. After `ordain new-instance`, numbering restarts at 1"
+             clients have already received still refer to the old order. `ordain new-instance` starts a new order at \
+             number 1"
         }
     };
     older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()
@@ -327,7 +328,7 @@ fn is_own(server: &Report, own: Option<Instance>) -> bool {
 /// Why a server gets no stop request.
 fn why_not_asked_to_stop(id: u8, server: &Report, address: &SocketAddr) -> String {
     if let Some(send) = server.refused_here {
-        return format!("server {id} cannot be reached, because this host {send}");
+        return format!("server {id} cannot be reached. This host {send}");
     }
     match server.stranger.as_ref().or(server.instance.as_ref()) {
         Some(other) => format!("server {id} ({address}) belongs to instance {other}, and was left running"),

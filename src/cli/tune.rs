@@ -33,7 +33,8 @@ The changes are recorded in /var/lib/ordain-tune/applied.json, and ordain-tune.s
 stages write drop-ins for ordain@.service, irqbalance and GRUB. The `af_xdp` stage runs only if you list it in \
 --stage. Interrupts that the kernel manages, such as NVMe's, cannot be moved off the isolated cores.
 
-If you write your own systemd unit, it must pass $ORDAIN_TUNING on to the server, and allow unlimited locked memory.";
+If you write your own systemd unit, add $ORDAIN_TUNING to the arguments in ExecStart, and set \
+LimitMEMLOCK=infinity.";
 const REVERT_EXAMPLES: &str = "Examples:
   ordain tune revert
   ordain tune revert --stage buffers";

@@ -118,7 +118,7 @@ fn bound(server: &Report) -> Vec<String> {
     lines.push(String::new());
     let over = count_or_dash(server.over_d);
     let all = count_or_dash(server.completions);
-    lines.push(format!("{over} of {all} messages exceeded the failure timeout plus clock error"));
+    lines.push(format!("{over} of {all} messages took longer than D plus the maximum clock error"));
     let [given, corrected] = [server.provisional, server.corrected].map(or_dash);
     lines.push(format!(
         "failure handling {}: {given} provisional answers, {corrected} corrected",
