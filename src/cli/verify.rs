@@ -49,9 +49,10 @@ pub struct Args {
     /// Compare times only within each trace, because the traces were taken on different hosts
     #[arg(long)]
     clock_per_trace: bool,
-    /// Assume that the servers retained at least N records, so that a participant's history may omit older
-    /// transactions. Use the value of `ledger.retain_entries`. If the servers reached `retain_parts` or `retain_data`
-    /// first, use the lowest value of the metric `ordain_records_used`
+    /// Assume that the servers retained at least the latest N transactions. A response lists each participant's earlier
+    /// transactions, and may then omit those older than that. Set N to `ledger.retain_entries`. If the limits
+    /// `retain_parts` or `retain_data` made the servers retain fewer, set N to the lowest value that the metric
+    /// `ordain_records_used` had
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
     /// Also compare the traces with a reader's records (the output of `ordain query --json`). The order numbers and
@@ -232,8 +233,8 @@ fn limits(report: &Report, others: Others) -> String {
                 format!("gaps in participants' sequences ({count}): the missing numbers may belong to other clients")
             }
             Kind::HistoryLength => format!(
-                "responses that list too few earlier transactions ({count}): the servers may have deleted those \
-                 transactions; see --retained"
+                "responses with less history than the client requested ({count}): the servers may have deleted the \
+                 older transactions; see --retained"
             ),
             _ => {
                 format!("references to unknown transactions ({count}): other clients may have sent those transactions")

@@ -59,16 +59,16 @@ impl fmt::Display for SessionRefusals {
         }
         for (index, (address, reply)) in self.0.iter().enumerate() {
             let comma = if index > 0 { ", " } else { "" };
-            write!(f, "{comma}server {} ({address}) says ", index + 1)?;
+            write!(f, "{comma}server {} ({address}) ", index + 1)?;
             match reply {
-                Reply::Nothing => write!(f, "nothing")?,
-                Reply::Refusal(refusal) => write!(f, "{refusal}")?,
-                Reply::Lost(instance) => write!(f, "that instance {instance} is lost")?,
-                Reply::Instance(instance) => write!(f, "that it belongs to instance {instance}")?,
+                Reply::Nothing => write!(f, "does not answer")?,
+                Reply::Refusal(refusal) => write!(f, "says {refusal}")?,
+                Reply::Lost(instance) => write!(f, "says that instance {instance} is lost")?,
+                Reply::Instance(instance) => write!(f, "says that it belongs to instance {instance}")?,
             }
         }
         if self.0.iter().any(|(_, reply)| *reply == Reply::Nothing) {
-            write!(f, " (a server that does not answer is down, is unreachable, or uses a different key)")?;
+            write!(f, ". A silent server may be down, be unreachable, or use a different key")?;
         }
         if self.lacks_majority() {
             write!(

@@ -193,7 +193,9 @@ impl Connector {
         let invalid = |why: &dyn fmt::Display| ConnectorError::Invalid(format!("`behind` is {standby:?}: {why}"));
         let cursor = CursorId::new(None, standby).map_err(|error| invalid(&error))?;
         if !cursor.is_named() {
-            return Err(invalid(&"use the standby's name as given to `ordain backup --follow`, or omit the option"));
+            return Err(invalid(
+                &"this option must name a standby. Use the name given to `ordain backup --follow`, or omit the option",
+            ));
         }
         Ok(Self { standby: Some(cursor), ..self })
     }

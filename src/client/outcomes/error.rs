@@ -114,9 +114,9 @@ impl fmt::Display for OutcomeError {
             Self::Io(error) => write!(f, "socket error: {error}"),
             Self::Failed(reason) if is_of_long_result(reason) => write!(
                 f,
-                "the participant failed to apply the transaction: {reason}. Change the service to store the long \
-                 result in its database and return only a key. The caller can then look up the result in a replica's \
-                 database, using a fresh read"
+                "the participant failed to apply the transaction: {reason} are allowed. Change the service to store \
+                 the long result in its database and return only a key. The caller can then wait for a replica to \
+                 catch up, and look up the key in its database (the manual calls this a fresh read)"
             ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(
