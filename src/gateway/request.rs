@@ -174,8 +174,8 @@ fn retry_token(headers: &HeaderMap, seal: &Seal) -> Result<Option<RetryToken>, P
     seal.read_token(text).map(Some).ok_or_else(|| {
         Problem::invalid(format_args!(
             "the header {TOKEN_HEADER} is not valid; send exactly the token that you got from /v1/retry-token before \
-             the first attempt. If another gateway issued the token, both gateways must use client keys with the same \
-             name"
+             the first attempt. If another gateway issued the token, check that the keys of both gateways were created \
+             with the same `ordain keygen --client NAME`"
         ))
     })
 }

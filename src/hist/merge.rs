@@ -129,8 +129,7 @@ fn note_assumed_units(sources: &[Source], writer: &mut Writer) -> io::Result<()>
     // Once they are mixed with true nanoseconds, these values cannot be converted any more.
     for reader in assumed {
         let path = reader.path().display();
-        let text =
-            format!("the merge assumed nanoseconds for {path}; if the log uses another unit, merge again with --unit");
+        let text = format!("the merge assumed nanoseconds for {path}; if that was wrong, merge again with --unit");
         writer.remark(&Remark::Caveat(text))?;
     }
     Ok(())

@@ -94,7 +94,7 @@ impl Policies {
             (by_ipsec > 0, "outgoing datagrams that match an IPsec policy"),
             (
                 self.destinations.len() > by_ipsec,
-                "outgoing datagrams that match a routing rule for marks, protocols or ports",
+                "outgoing datagrams that match a routing rule based on fwmark, protocol or port",
             ),
             (self.is_passed.contains(&true), "incoming datagrams on ports that have an IPsec policy"),
         ];
@@ -102,7 +102,7 @@ impl Policies {
         match &covered[..] {
             same if same == self.logged => {}
             [] => tracing::info!("af_xdp: IPsec policies and routing rules no longer prevent kernel bypass"),
-            some => tracing::info!("af_xdp: some traffic cannot bypass the kernel: {}", some.join(", and ")),
+            some => tracing::info!("af_xdp: some traffic cannot bypass the kernel: {}", some.join("; ")),
         }
         self.logged = covered;
     }
