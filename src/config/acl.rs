@@ -153,7 +153,10 @@ impl Allowed {
         let mut ranges = Vec::new();
         let mut before = "";
         for (number, entry) in (1..).zip(entries(text)) {
-            let wrong = |why: String| format!("entry {number}, `{entry}`: {why}");
+            let wrong = |why: String| match entry {
+                "" => format!("entry {number} {why}"),
+                _ => format!("entry {number}, `{entry}`: {why}"),
+            };
             let (name, ids) = entry.split_once('=').ok_or_else(|| wrong(why_no_entry(entry, before)))?;
             let principal = principal_id(name.trim()).map_err(|why| wrong(why.to_string()))?;
             for ids in ids.split('+') {
@@ -277,7 +280,7 @@ pub fn name_in(entry: &str) -> Option<&str> {
 fn why_no_entry(text: &str, before: &str) -> String {
     let ids = text.replace('-', "..");
     if text.is_empty() {
-        "the entry is empty; remove the extra comma, or write `none` for an empty list".to_owned()
+        "is empty (remove the extra comma, or write `none` for an empty list)".to_owned()
     } else if !before.is_empty() && ids.split('+').all(|ids| range(ids.trim()).is_ok()) {
         format!("commas separate principals; join ids with +, as in `{before}+{ids}`")
     } else {
@@ -306,11 +309,7 @@ fn why_no_range(text: &str) -> String {
     match ends[..] {
         [Ok(a), Ok(b)] => format!("write the range `{text}` as `{}..{}`", a.min(b), a.max(b)),
         _ if text.contains('=') => "put a comma between principals".to_owned(),
-        _ => format!(
-            "`{text}` is not valid; write `all`, a single id (at most {}), or a range like 7..9. You can join ids with \
-             +",
-            u32::MAX
-        ),
+        _ => format!("`{text}` is not an id from 0 to {} or a range (join ids with +)", u32::MAX),
     }
 }
 
@@ -339,7 +338,7 @@ mod tests {
             ("a=7 8", "join ids with +"),
             ("a=1; b=2", "put a comma between principals"),
             ("a", "entry 1, `a`: write NAME=IDS"),
-            ("a=1,,", "entry 2, ``: the entry is empty"),
+            ("a=1,,", "entry 2 is empty"),
             ("a/b=1", "position 1 of the key's name"),
         ] {
             let error = Allowed::read(text).unwrap_err();

@@ -134,12 +134,17 @@ fn check_archive(config: &Config, faults: &mut Faults) {
     let archive = &config.settings.archive;
     if (1..ARCHIVE_BYTES_MIN).contains(&archive.size) {
         let size = InForce::of(config, "archive.size");
-        faults.push(size.fault("an archive needs at least 1MiB", "write a unit, as in 100GiB, or 0 for no archive"));
+        let why = "the size must be at least 1MiB, unless it is 0 (no archive)";
+        faults.push(size.fault(why, "write the size with a unit, as in 100GiB"));
     }
     let dir = InForce::of(config, "archive.dir");
     let is_in_file = matches!(dir.place, ValueSource::Line(..));
     if is_in_file && sharing_servers(config, &archive.dir).is_some() {
-        faults.push(dir.fault("servers on the same host would share this directory", "put {id} into the path"));
+        let mut fault = dir.fault("servers on the same host would share this directory", "put {id} into the path");
+        if let ConfigFault::Value { allowed, .. } = &mut fault {
+            "a different path for each server".clone_into(allowed);
+        }
+        faults.push(fault);
     }
 }
 

@@ -112,7 +112,7 @@ impl Reader<'_> {
     /// Reads the `[[server]]` entries. `offset` locates them in the file, for an error.
     fn server_list(&mut self, offset: usize, value: &DeValue<'_>) {
         let misshapen = |place, value: &DeValue<'_>| {
-            let expected = "each server as a separate [[server]] entry".to_owned();
+            let expected = "each server as a separate [[server]] entry, with double brackets".to_owned();
             ConfigFault::Shape { place, key: "server".to_owned(), found: value.type_str(), expected }
         };
         let DeValue::Array(list) = value else {
@@ -219,8 +219,8 @@ fn odd_character(text: &str, offset: usize) -> Option<String> {
     let line = text.get(start..)?.lines().next()?.split('#').next()?;
     let (column, c) = line.chars().enumerate().find(|(_, c)| !c.is_ascii() && !c.is_alphanumeric())?;
     let instead = match c {
-        '\u{201c}'..='\u{201f}' | '\u{2033}' | '\u{ab}' | '\u{bb}' => "a straight quote, \"",
-        '\u{2018}'..='\u{201b}' | '\u{2032}' => "a straight quote, '",
+        '\u{201c}'..='\u{201f}' | '\u{2033}' | '\u{ab}' | '\u{bb}' => "a straight quote (\") instead",
+        '\u{2018}'..='\u{201b}' | '\u{2032}' => "a straight quote (') instead",
         c if c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}') => "a plain space",
         _ => return None,
     };

@@ -66,8 +66,7 @@ pub fn names(servers: &[Server], port: impl Fn(&Server) -> u16) -> Resolver {
     Resolver::new(servers.iter().map(|server| (server.host.clone(), port(server))))
 }
 
-const ONE_FAMILY: &str = "all servers must use the same address family, so give every host an IPv4 address, or every \
-    host an IPv6 address";
+const ONE_FAMILY: &str = "give every host an IPv4 address, or every host an IPv6 address";
 
 /// The cause and the fix, if names that were looked up have no family of addresses in common.
 pub fn mixed_families(names: &Resolver) -> Option<String> {

@@ -116,7 +116,8 @@ fn section_head(out: &mut String, name: &str, help: &[&str], set: &[(&str, &str)
     // Older releases refuse these sections even if they are empty.
     if ["journal", "archive"].contains(&name) && !is_set {
         line(out, format_args!("# [{name}] #{}", help.concat()));
-        out.push_str("# To use this section, also uncomment its header above. Older releases reject this section.\n");
+        out.push_str("# To use a setting below, uncomment the header above too.\n");
+        out.push_str("# Releases from before this feature was added reject the header.\n");
     } else {
         line(out, format_args!("[{name}] #{}", help.concat()));
     }

@@ -37,8 +37,8 @@ pub enum InstanceFileError {
     /// The file is damaged.
     #[error("{}: the file is damaged ({what}), so this server cannot tell which cluster state it belongs to. Restore \
         the file from a copy. If all servers have lost their state, you can instead start an empty cluster with \
-        `ordain new-instance --config FILE --id N --yes ID`. ID is the instance id that the other servers \
-        report", .path.display())]
+        `ordain new-instance --config FILE --id N --yes ID`, where ID is the old instance's id from the other \
+        servers' logs", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -125,8 +125,8 @@ impl LineageFile {
         let old = Contents::read(&self.path)?;
         if old != self.seen && old.is_some() {
             return Err(io::Error::other(
-                "the server did not update this file, because the file was replaced after the server started; restart \
-                 this server",
+                "this file was replaced while the server was running, so the server has stopped writing it. Restart \
+                 the server to fix this",
             ));
         }
         let text = new.text();
