@@ -50,8 +50,8 @@ impl fmt::Display for QueryError {
             Self::Unreachable => write!(
                 f,
                 "no server answered in time. Either the servers are down or unreachable, or the key does not match \
-                 theirs. Check their addresses and client port (7101 by default, not the peer port). Unless you \
-                 specify the instance, a majority of the servers must answer"
+                 theirs. Check their addresses and client port (7101 by default, not the peer port). Normally, a \
+                 majority of the servers must answer"
             ),
             Self::NotMember(server) => {
                 write!(
@@ -73,8 +73,8 @@ impl fmt::Display for QueryError {
             Self::InstanceChanged(instance) => {
                 write!(
                     f,
-                    "earlier reads may no longer be valid, because the cluster was restored or began a new order \
-                     (instance {instance})"
+                    "earlier reads may no longer be valid, because the cluster was restored, or lost its state and \
+                     started over (instance id: {instance})"
                 )
             }
             Self::Version { version: VERSION_OF_LONG_DATA, .. } => f.write_str(NEEDS_LONG_DATA),

@@ -150,8 +150,8 @@ impl fmt::Display for RegistryError {
             Self::Unnamed => {
                 write!(
                     f,
-                    "give the cursor a name. An unnamed cursor must belong to a participant, and cannot have a start \
-                     position or a time limit (--drop-after)"
+                    "give the cursor a name, because only a named cursor can cover all participants, have a start \
+                     position, or have a time limit (--drop-after)"
                 )
             }
             Self::OrderForbidden => write!(
@@ -368,8 +368,8 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "you gave no name, so this adds an unnamed cursor. The servers will then keep each \
-                                 transaction until the unnamed cursor has also acknowledged it, so the backlog can \
+        let advice_if_unnamed = "this request adds an unnamed cursor as well, because you gave no cursor name. Unless \
+                                 a program acknowledges transactions for the unnamed cursor too, the backlog will \
                                  fill up";
         let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {

@@ -487,7 +487,7 @@ impl Turn<'_> {
         // The digest of several calls does not show which of them differs, so `warn_of_excused` reports their range.
         let is_single_call_vote = successes.first == successes.last;
         if self.is_trusted() && is_single_call_vote && self.digest_of(&record).outputs != successes.digest.outputs {
-            self.warn_of_repair("has a different result or verdict here");
+            self.warn_of_repair("has a different result or verdict on this replica");
         }
         if let Err(failure) = self.keep(record) {
             let reason = self.undo(failure)?;
@@ -591,8 +591,8 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         };
         self.settings.warn(format_args!(
-            "transaction {} repeats the id of transaction {}. This replica is applying the duplicate to stay \
-             consistent with another replica ({cursor}), which does not vote and will also apply it. To prevent \
+            "transaction {} repeats the id of transaction {}. Another replica ({cursor}) runs without votes, so it \
+             cannot skip duplicates. To stay consistent, this replica is applying the duplicate too. To prevent \
              duplicates, upgrade or remove the other replica, or use retry tokens",
             self.call.order, original.order
         ));

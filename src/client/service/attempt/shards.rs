@@ -13,13 +13,20 @@ use crate::service::batch::with_verdict;
 use crate::service::call::Received;
 use crate::service::error::ServeError;
 use crate::service::tally::{Decision, Source, Tally, Vote};
-use crate::service::together::{ADVICE, Together, describe_commit_mode, listed, mismatch};
+use crate::service::together::{Together, listed, mismatch};
 use crate::service::vote::{Body, Rejection};
 
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
 const ASK_SHARD_AFTER: Span = Span::secs(1);
 /// R-GIVE-UP: how long a call that fails anyway waits for a silent shard. Its vote could only change the reason.
 const GIVE_UP_AFTER: Span = Span::secs(10);
+/// The advice of an error that stops a replica. Unlike `together::ADVICE`, it is never part of a call's result.
+const ADVICE: &str = "give all replicas of these shards the same `together` list, taking effect at the same timestamp";
+
+/// Says how a replica commits a call, for an error that stops this replica.
+fn commit_mode(shards: &[NodeId]) -> String {
+    if shards.is_empty() { "alone".to_owned() } else { format!("atomically on shards {}", listed(shards)) }
+}
 
 impl Turn<'_> {
     /// The shards that commit the call together. One that is decided runs as it did then, whatever this replica declares.
@@ -129,9 +136,9 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}. The replica that voted first got a different result. This replica continues \
-                 only because `trust_through` is set. Participants {} acted on the first vote and will not roll back, \
-                 so correct their data with a compensating call",
+                "transaction {} {what}, which contradicts the replica that voted first. This replica continues only \
+                 because `trust_through` is set. Participants {} acted on the first vote and will not roll back, so \
+                 correct their data with a compensating call",
                 self.call.order,
                 listed(&others)
             ));
@@ -190,9 +197,9 @@ impl Turn<'_> {
              shard. If the setting is missing, the participant may have applied calls that this shard rejected"
         };
         self.settings.warn(format_args!(
-            "participant {shard} has not voted on transaction {}. This replica has stopped waiting, because the \
-             transaction fails either way. Declined and failed calls will not wait for participant {shard} until it \
-             votes again{caveat}",
+            "participant {shard} has not voted on transaction {}. This replica has stopped waiting, because a shard \
+             has already rejected the transaction. Until participant {shard} votes again, this replica will not \
+             wait for its vote on any rejected call{caveat}",
             self.call.order
         ));
         Ok(())
@@ -283,8 +290,7 @@ impl Turn<'_> {
             && first_vote.source == Source::Replica
             && !shards.iter().all(|shard| first_vote.shards.contains(shard))
         {
-            let evidence =
-                format!("another replica of this service commits it {}", describe_commit_mode(&first_vote.shards));
+            let evidence = format!("another replica of this service commits it {}", commit_mode(&first_vote.shards));
             return Err(self.may_be_split(&evidence));
         }
         Ok(())
@@ -297,7 +303,7 @@ impl Turn<'_> {
             "transaction {} may have taken effect at only some shards. This replica is configured to commit it {}, but \
              {evidence}. Check each shard's data, and {ADVICE}",
             self.attempt.number.order,
-            describe_commit_mode(&self.attempt.shards)
+            commit_mode(&self.attempt.shards)
         ))
     }
 }
