@@ -196,8 +196,9 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::RolledBack { position, seen, .. } => write!(
                 f,
-                "the cluster was rolled back: it no longer has the transaction at position {position}, which had order \
-                 number {seen}. Alert an operator, and roll the participant back to a bookmark from before the rollback"
+                "the cluster was rolled back, and has lost the last transaction that this participant read (sequence \
+                 number {position}, order number {seen}). Alert an operator, and roll the participant back to a \
+                 bookmark from before the rollback"
             ),
             Self::Gone { next, oldest } => write!(
                 f,
@@ -257,8 +258,9 @@ impl fmt::Display for SubscriptionError {
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,
-                "the `behind` option needs the standby's position ({cursor}), but this key may not read it. Upgrade \
-                 the servers to 0.1.5 or later, or grant the key `all` in `read.allowed`"
+                "the `behind` option needs to know how far the standby {} has got, but this key may not read that. \
+                 Upgrade the servers to 0.1.5 or later, or grant the key `all` access in `read.allowed`",
+                cursor.name()
             ),
             Self::Unconfirmed { seq } => write!(
                 f,

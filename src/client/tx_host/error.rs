@@ -193,9 +193,9 @@ impl fmt::Display for OrderError {
             ),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction was ordered. Either the first attempt was too \
-                 long ago, or this key may not write to the transaction's participants. To find out, check whether the \
-                 participants have received the transaction"
+                "the servers can no longer tell whether the transaction was ordered, usually because the first attempt \
+                 was too long ago. Check whether the participants have received the transaction. A retry can also get \
+                 this error if its key has lost write access to the participants"
             ),
             Self::SessionUnknown => {
                 write!(

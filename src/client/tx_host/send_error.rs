@@ -208,9 +208,9 @@ fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, 
     write!(
         f,
         "a payload of {len} bytes is too large, because it would fill more than half of the quota of {owner}. Send a \
-         smaller payload, or raise the quota. If you have not set a quota, raise ledger.backlog on all servers. \
-         Otherwise, run `ordain participant add {argument} --quota {quota_kib}KiB` (with --cursor NAME for a named \
-         cursor). That quota is enough for any payload"
+         smaller payload, or raise the quota with `ordain participant add {argument} --quota {quota_kib}KiB`, which is \
+         enough for any payload (add --cursor NAME for a named cursor). If you never set a quota, the limit comes from \
+         ledger.backlog, so raise that setting on all servers instead"
     )
 }
 
@@ -246,10 +246,10 @@ impl fmt::Display for SendError {
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,
-                "the transaction may or may not have been ordered, so do not commit or abort it yet. Once all servers \
-                 are up, ask the participants whether they received it. One server refused the payload of {len} bytes, \
-                 because its write.data_max is {max} bytes. But a server with a higher limit may have accepted the \
-                 transaction before restarting or becoming unreachable"
+                "the transaction may or may not have been ordered. One server refused its payload of {len} bytes \
+                 (write.data_max is {max} there), but a server with a higher limit may have accepted it before \
+                 restarting or becoming unreachable. Do not commit or abort the transaction yet. Once all servers are \
+                 up, ask the participants whether they received it"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
