@@ -262,13 +262,13 @@ impl Kind {
             Self::Power { min, max, unit } => format!("a power of two, {min} to {max} {unit}"),
             Self::AutoOr { min, max, unit } => format!("auto, or {min} to {max} ({unit})"),
             Self::Duration { min, max } => {
-                format!("{} to {} with its unit ({})", show(min), show(max), time_units(min, max))
+                format!("{} to {} (units: {})", show(min), show(max), time_units(min, max))
             }
             Self::DurationOrNone { min, max } => format!("none, or {}", Self::Duration { min, max }.allowed()),
             Self::DurationOrNever { min, max } => format!("never, or {}", Self::Duration { min, max }.allowed()),
             Self::Signed { most, unit } => format!("-{most} to {most} {unit}"),
             Self::Shift { most } => {
-                format!("-{0} to {0} with its unit ({1})", largest_unit(most, &TIMES), time_units(0, most))
+                format!("-{0} to {0} (units: {1})", largest_unit(most, &TIMES), time_units(0, most))
             }
             Self::Bytes { min, max } => {
                 let tebibytes = if max >= 1 << 40 { ", TiB" } else { "" };
@@ -605,7 +605,7 @@ mod tests {
             ("archive.age", "30", "write 30d or 30h;"),
             ("archive.age", "604800", "write 604800min or 604800s;"),
             ("archive.age", "3m", "for months, use days"),
-            ("archive.age", "1y", "(s, min, h, d)"),
+            ("archive.age", "1y", "(units: s, min, h, d)"),
             ("archive.age", "0", "0 is out of range in every unit"),
             ("ledger.participant_ttl", "30", "write 30d or 30h;"),
             ("ledger.session_ttl", "5", "write 5min or 5s;"),

@@ -182,14 +182,15 @@ impl Sockets {
     pub(crate) fn offloads(&self) -> String {
         let all = self.ports.len();
         let with_gso = self.ports.iter().filter(|port| port.gso.is_on()).count();
-        let gso = match with_gso {
-            _ if all == 0 => "",
-            0 => ", no gso (segmentation offload is disabled or unsupported, so datagrams are sent one by one)",
-            _ if with_gso == all => " gso",
-            _ => " gso (some sockets cannot use segmentation offload, so they send datagrams one by one)",
+        let (gso, remark) = match with_gso {
+            _ if all == 0 => ("", ""),
+            0 => ("", "; no gso (segmentation offload is disabled or unsupported, so datagrams are sent one by one)"),
+            _ if with_gso == all => (" gso", ""),
+            _ => (" gso", " (some sockets cannot use gso, so they send datagrams one by one)"),
         };
         let gro = if self.iter().any(Socket::merges) { " gro" } else { "" };
-        [gso, gro].concat()
+        let label = if gso.is_empty() && gro.is_empty() { "" } else { "; UDP offloads:" };
+        [label, gso, gro, remark].concat()
     }
 }
 

@@ -144,11 +144,9 @@ impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.task_work {
             TaskWork::Deferred => "io_uring multishot defer-taskrun",
-            TaskWork::Cooperative => {
-                "io_uring multishot coop-taskrun (this kernel does not support deferred task work)"
-            }
+            TaskWork::Cooperative => "io_uring multishot coop-taskrun (this kernel does not support defer-taskrun)",
             TaskWork::Interrupting => {
-                "io_uring multishot (this kernel supports neither deferred nor cooperative task work)"
+                "io_uring multishot, without defer-taskrun or coop-taskrun (this kernel supports neither)"
             }
         })
     }
@@ -196,9 +194,9 @@ pub enum UringError {
     },
     /// Not enough locked memory.
     #[error(
-        "io_uring: {what} needs {bytes} bytes of locked memory, but this user may lock only {limit} bytes across all \
-         of its processes (RLIMIT_MEMLOCK). Raise the limit (`ulimit -l`, or LimitMEMLOCK= in a systemd unit), give \
-         the process CAP_IPC_LOCK, or configure fewer buffers"
+        "io_uring: {what} needs {bytes} more bytes of locked memory, which would take this user's processes over \
+         their shared limit of {limit} bytes (RLIMIT_MEMLOCK). Raise the limit (`ulimit -l`, or LimitMEMLOCK= in a \
+         systemd unit), give the process CAP_IPC_LOCK, or configure fewer buffers"
     )]
     Memory {
         /// What was being allocated.

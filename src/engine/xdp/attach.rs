@@ -237,7 +237,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         }
     }
     let program = program::load(&redirects.map, device.index, &rules(&device, &served));
-    let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1 or later, on"))?;
+    let program = program.map_err(device.failed("load the XDP program (needs Linux 6.1+) on"))?;
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
