@@ -117,15 +117,16 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "this replica and the replica that voted first read different verdicts, at or before transaction {order}. \
-             The fault is in the shard that gave those verdicts, so repair that shard first. Then {REBUILD}. {TRUST}"
+            "another shard gave different verdicts to this replica and to the replica that voted first, at or before \
+             transaction {order}. The fault is in that shard, so repair it first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
             "its results or decline messages up to transaction {order} differ from those of the replica that voted \
-             first. If you only reworded a decline message, the data is intact. Deploy the new text to all replicas, \
-             and start this replica with `trust_through` set to {order}, or to the last order number that used the old \
-             text. If you reworded nothing, follow \"A replica has stopped\" in docs/operate/services.md"
+             first. If the cause is just a reworded decline message, the data is intact. Deploy the new text to all \
+             replicas, and start this replica with `trust_through` set to {order}, or higher if later calls were also \
+             declined with the old text. If you reworded nothing, follow \"A replica has stopped\" in \
+             docs/operate/services.md"
         ),
         Difference::OtherResults => write!(
             f,

@@ -10,8 +10,9 @@ use ordain_wire::data::votes;
 use crate::query::votes::NoVotes;
 use crate::subscription::batch::Transaction;
 
-/// What every message about a wrong declaration advises.
-pub(super) const ADVICE: &str = "give all replicas of these shards the same `together`, with the same starting time";
+/// What a replica advises when it stops because of a wrong declaration.
+pub(super) const ADVICE: &str =
+    "give all replicas of these shards the same `together` list and starting time (`together_since_ns` in Python)";
 
 /// A replica's declaration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,19 +66,19 @@ impl Together {
         // settings with no partners at all are certainly wrong.
         if self.shards.is_empty() {
             return Err(format!(
-                "this replica has no `together` setting, but its store shows that it has decided a call together with \
-                 other shards. That partnership is permanent, so {ADVICE}. If this shard has never committed with \
-                 other shards, the cause may be a wrong `together` setting on another shard. In that case, start this \
-                 replica once with `trust_through` set to the last order number"
+                "this replica has no `together` setting, but its store shows that it has committed or aborted a call \
+                 together with other shards. That partnership is permanent, so {ADVICE}. If this shard has never \
+                 committed with others, another shard may have listed it in `together` by mistake. In that case, start \
+                 this replica once with `trust_through` set to the cluster's last order number"
             ));
         }
         if self.since <= together_at {
             return Ok(());
         }
         Err(format!(
-            "the starting time of `together` is too late; it must be at most {together_at}. This shard already commits \
-             together with other shards, and a later starting time would make it commit alone again. Keep the original \
-             starting time, even when you add a shard"
+            "the starting time of `together` (`together_since_ns` in Python) is too late; it must be at most \
+             {together_at} nanoseconds since 1970. This shard already commits together with other shards, and a later \
+             starting time would make it commit alone again. Keep the original starting time, even when you add a shard"
         ))
     }
 
@@ -118,7 +119,8 @@ pub(super) fn describe_commit_mode(shards: &[NodeId]) -> String {
 /// The reason with which a call fails if its shards' declarations differ.
 pub(super) fn mismatch(one: NodeId, its_shards: &[NodeId], other: NodeId, other_shards: &[NodeId]) -> String {
     format!(
-        "participant {one} commits this call {}, but participant {other} {}; {ADVICE}",
+        "participant {one} commits this call {}, but participant {other} {}; give all replicas of these shards the \
+         same `together`, with the same starting time",
         describe_commit_mode(its_shards),
         describe_commit_mode(other_shards)
     )

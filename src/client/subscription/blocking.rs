@@ -437,8 +437,8 @@ impl Subscription {
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.machine.acks.take_name_warning() {
             self.warn(
-                "acknowledgements have no effect, because this subscription has no cursor name. The participant's \
-                 readers are all registered by name, so subscribe with this replica's name as the cursor name",
+                "acknowledgements have no effect, because this subscription has no cursor name. This participant has \
+                 only named cursors, so pass the name of this reader's cursor when you subscribe",
             );
         }
         if self.warnings.is_due(self.machine.unserved()) {

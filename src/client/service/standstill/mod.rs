@@ -140,7 +140,7 @@ impl Standstill {
             Awaited::OwnVote { undecided } if undecided.is_empty() => "the service's own vote".to_owned(),
             Awaited::OwnVote { undecided } => {
                 let ids: Vec<_> = undecided.iter().map(NodeId::to_string).collect();
-                format!("the service's own vote, and possibly for a verdict from service {}", ids.join(" or "))
+                format!("the service's own vote (which may need a verdict from service {})", ids.join(" or "))
             }
         };
         if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote { .. }) {
