@@ -523,7 +523,7 @@ impl<H: Host> Follower<H> {
             )) => return Err(Stop::Cursor(error)),
             Done::Added(Err(RegistryError::Gone(_) | RegistryError::QuotaTooSmall { .. })) => {
                 self.machine.on_not_added(
-                    "the quota is too small to hold the transactions that the standby or other readers still need"
+                    "the standby's --quota is too small for the transactions that it or other readers still need"
                         .into(),
                 );
             }
@@ -609,7 +609,7 @@ impl<H: Host> Follower<H> {
     fn on_draft(&mut self, now: LocalTime, draft: Draft) -> Result<(), Stop> {
         let Some(draft) = self.check_draft(draft)? else { return Ok(()) };
         if draft.base.tip.order < draft.last_before {
-            return self.on_no_backup(now, "the server's backup was older than this directory's data".to_owned());
+            return self.on_no_backup(now, "the server that sent it is behind this standby".to_owned());
         }
         self.machine.on_draft(&draft.base);
         self.draft = Some(draft);

@@ -95,9 +95,9 @@ impl fmt::Display for Event {
             ),
             Self::QuotaStays(cursor) => write!(
                 f,
-                "an earlier --quota still limits how much the servers keep for the standby. The servers have no \
-                 archive, so you cannot remove the limit. To change its size, run `ordain participant add all --cursor \
-                 {} --quota SIZE`",
+                "an earlier --quota still limits how much the servers keep for the standby. The limit cannot be \
+                 removed, because the servers have no archive and must keep these transactions in memory. To change \
+                 the limit, run `ordain participant add all --cursor {} --quota SIZE`",
                 cursor.name()
             ),
             Self::Ready { cursor, acked } => {
@@ -184,9 +184,9 @@ pub enum Stop {
     )]
     OtherKey,
     #[error(
-        "the follower cannot see the first site, because the key file no longer has that site's cluster key. So the \
-         follower cannot warn you if that site comes back after the restore. If all the old hosts are retired, stop \
-         the follower. Otherwise, configure a key file that has the old key"
+        "this directory has been restored, so the follower's only job is to warn you if the first site comes back. \
+         But it cannot see the first site, because the key file no longer has that site's cluster key. Configure a \
+         key file that has the old key, or stop the follower if all the old hosts are retired"
     )]
     CannotWatch,
     #[error("the standby cannot start: {0}")]

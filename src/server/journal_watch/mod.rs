@@ -9,7 +9,7 @@ use ordain_journal as journal;
 use ordain_journal::thread::{Link, Monitor};
 use ordain_protocol::journal::Health;
 use ordain_stats::metrics::Order;
-use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
+use ordain_stats::outage::{FIX_DISK, SLOW_SYNC};
 use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
 use tracing::info;
 
@@ -140,7 +140,7 @@ impl JournalWatch {
         let thread = self.thread.take_if(|thread| thread.error().is_some());
         if let Some(error) = thread.as_ref().and_then(Monitor::error) {
             let no_vote = if self.servers == 1 { NO_VOTE_ALONE } else { NO_VOTE };
-            let cost = if self.is_on { &format!("{no_vote}. To recover, {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
+            let cost = if self.is_on { no_vote } else { NO_HEIR };
             stats.error("journal_failed", &format!("{error}. {cost}"));
         }
     }
@@ -196,8 +196,12 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 }
 
 const NO_VOTE: &str = "This server does not vote any more, so ordering now depends on the other servers. This server \
-     keeps serving clients as long as the others form a majority";
-const NO_VOTE_ALONE: &str = "This server does not vote any more. It is the only server, so ordering has stopped";
+     keeps serving clients as long as the others form a majority. To recover, keep all servers running, and fix the \
+     disk. Then restart this server with SIGTERM, so that it saves its state. If most servers' journals have failed, \
+     use `ordain stop --all` instead, and start all servers again";
+const NO_VOTE_ALONE: &str = "This server does not vote any more. It is the only server, so ordering has stopped. To \
+     recover, fix the disk while the server is still running. Then run `ordain stop --all`, which saves its state, and \
+     start it again";
 const NO_HEIR: &str = "If the whole cluster restarts, this server will not be able to help resume ordering, because \
                        the state on its disk is out of date. Fix the disk, and then restart this server";
 
@@ -214,9 +218,8 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
         format!("Otherwise, ordering resumes without that server in {left} s (journal.patience)")
     });
     format!(
-        "ordering is waiting for {whom} as a precaution, because only just enough servers are back to form a majority. \
-         If a server has restarted from an old copy of its journal, a missing server may be needed to detect that. \
-         Start the missing server. {otherwise}"
+        "ordering is waiting for {whom} as a precaution. The restarted servers form a bare majority, so they might not \
+         notice if one of them has an outdated journal. Start the missing server. {otherwise}"
     )
 }
 

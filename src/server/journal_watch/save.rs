@@ -179,7 +179,7 @@ impl Keeper {
         let dir = self.dir.display();
         match saved.map_err(|error| error.to_string())? {
             Saved::Nothing => {
-                info!("this process has no voting state to save, so {dir} is left unchanged");
+                info!("this server has no new state to save, so {dir} is left unchanged");
                 Ok(None)
             }
             Saved::InPlace { mark, aside } => {
@@ -191,9 +191,9 @@ impl Keeper {
                 Ok(Some(mark))
             }
             Saved::Beside(beside) => Err(format!(
-                "{dir} now contains a newer journal or another server's journal. That journal was left in place for \
-                 the next start, and this server's state (instance {instance} up to number {last_order}) was instead \
-                 written to {}. Check which disk is mounted at {dir}",
+                "{dir} now contains a newer journal or another server's journal, which was not overwritten. Check \
+                 which disk is mounted there. A copy of the state (instance {instance} up to number {last_order}) is \
+                 in {}, but the next start will not use it",
                 beside.display()
             )),
         }
