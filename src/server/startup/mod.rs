@@ -157,7 +157,7 @@ pub enum StartError {
     #[error(transparent)]
     Stats(#[from] FileError),
     /// There are more shared settings than a handshake can carry. This is a bug.
-    #[error("there are {0} shared settings, but at most {max} fit in the handshake", max = SETTINGS_MAX)]
+    #[error("bug in Ordain: {0} shared settings, but the handshake fits {max}; please report it", max = SETTINGS_MAX)]
     TooManyShared(usize),
 }
 

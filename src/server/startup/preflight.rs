@@ -129,15 +129,15 @@ pub fn check_archive(config: &Config, id: ServerId) -> io::Result<Option<String>
 /// The warning for a disk that has room for `capacity` bytes of archive.
 fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<String> {
     let reason = if capacity < size {
-        ""
+        ", but"
     } else if servers > 1 && capacity / 2 < size {
-        ". If another server loses its archive, this server's archive can grow to twice archive.size"
+        ", and this server's archive can grow to twice archive.size if another server loses its archive. However,"
     } else {
         return None;
     };
     Some(format!(
-        "archive.size is {} MiB, but the disk of {} has space for only {} MiB of archive{reason}. Free up space, or \
-         lower archive.size",
+        "archive.size is {} MiB{reason} the disk of {} has space for only {} MiB of archive. Free up space, or lower \
+         archive.size",
         size >> 20,
         dir.display(),
         capacity >> 20

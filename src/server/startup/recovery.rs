@@ -123,8 +123,8 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let what = objection.what();
     let fix = objection.fix();
     let outlook = match plan.config.servers().len() {
-        1 => "The server will not start a new order from number 1",
-        _ => "The server can join a running cluster, but will not start a new order from number 1",
+        1 => "The server will not begin numbering transactions from 1",
+        _ => "The server can join a running cluster, but will not begin numbering transactions from 1",
     };
     format!("{}: this server found {what}. {outlook}. What to do: {fix}", dir.display())
 }
@@ -310,7 +310,10 @@ impl<'a> Recovery<'a> {
             } else {
                 "any later transactions of the original cluster are lost"
             };
-            info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
+            info!(
+                "this cluster was created by a restore: instance {} continues {} after number {}; {loss}",
+                recovered.instance, cut.parent, cut.order
+            );
         }
     }
 
@@ -372,7 +375,7 @@ impl<'a> Recovery<'a> {
             }
         };
         if let Some(finding) = finding(problem) {
-            text += &format!(". To start from this server's own state instead, {}", finding.fix());
+            text += &format!(". To get the saved state back, {}", finding.fix());
         }
         text
     }
@@ -407,9 +410,9 @@ impl<'a> Recovery<'a> {
             return whole;
         }
         let text = format!(
-            "the journal in {dir} may run out of disk space if the server holds a lot of payload data. The journal \
-             needs another {} MiB for checkpoints with payloads. Free up disk space, or lower ledger.retain_data and \
-             ledger.backlog",
+            "the journal in {dir} may run out of disk space. Its checkpoints include the payloads that the server \
+             holds in memory, and the disk is up to {} MiB too small for them. Free up disk space, or lower \
+             ledger.retain_data and ledger.backlog",
             shortfall.div_ceil(1 << 20)
         );
         warn("journal_unreserved", text);

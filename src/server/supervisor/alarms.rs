@@ -254,7 +254,7 @@ impl Alarms {
         } else if self.hole.is_some() && archive.hole.is_none() && is_storing && archive.missing == 0 {
             // While this archive lacks something, a hole may only be in doubt, as when a peer restarts.
             self.hole = None;
-            info!("the gap that affected all archives is gone");
+            info!("the archives no longer have a gap (a range of transactions that none of them holds)");
         }
     }
 
@@ -264,8 +264,8 @@ impl Alarms {
             (Change::Begun, Some(text)) => stats.warn(
                 "backlog",
                 &format!(
-                    "{text}. While a participant's backlog is full, its new transactions are refused. If a reader is \
-                     gone for good, remove its cursor with `ordain participant remove`"
+                    "{text}. While a participant's backlog is full, its new transactions are refused. If the \
+                     participant is gone for good, unregister it with `ordain participant remove`"
                 ),
             ),
             (Change::Over(after), _) => {
@@ -344,7 +344,7 @@ impl Alarms {
             Change::Nothing => {}
             Change::Begun => stats.warn("cluster_time_wrong", &warning.unwrap_or_default()),
             Change::Over(after) => {
-                info!("the mismatch between cluster time and most hosts' wall clocks ended after {} s", seconds(after))
+                info!("cluster time agrees with most hosts' wall clocks again after {} s", seconds(after))
             }
         }
 
@@ -526,9 +526,9 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "large datagrams did not reach a client, so the client asked for a limit of {limit} bytes. Either the \
-                 path's MTU is too small, or a host or the network was overloaded. If nothing was overloaded, raise \
-                 the MTU of the path to the client, or lower `wire.payload`"
+                "large datagrams did not reach a client, so it asked for datagrams of at most {limit} bytes. The \
+                 path's MTU may be too small: raise it, or lower `wire.payload`. An overloaded host or network can \
+                 also cause this warning"
             );
             self.warn_once(stats, "client_path", &text);
         }
@@ -669,7 +669,7 @@ fn drop_fixes(reasons: &str) -> String {
              buffers` and raise engine.socket_buffer. Alternatively, give this server more CPU time"
         }
         _ if is_of(reason, "_tag") => {
-            "dropped_tag: authentication failed because the sender uses the wrong key; give the sender the right one"
+            "*_dropped_tag: authentication failed because the sender uses the wrong key; give the sender the right one"
         }
         _ if is_of(reason, "peer_dropped_kind") => {
             "peer_dropped_kind: a client is sending to the server-to-server port; point it at this server's client_port"
@@ -719,9 +719,9 @@ fn clock_message(why: Option<Reason>) -> String {
 fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) -> String {
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
-        "retention covers only {} s, but should cover at least {} s (twice a client's default timeout). A retry that \
-         arrives later {verb} refused with window_exceeded. Without a retry token, it may be ordered twice instead. \
-         Raise {settings} on all servers",
+        "retention is too short: transactions stay in memory for only {} s, but should stay for at least {} s (twice \
+         a client's default timeout). A retry of an older transaction {verb} refused with window_exceeded. If the \
+         retry has no retry token, the transaction may be ordered twice. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )
@@ -777,7 +777,8 @@ const fn fix(why: Refusal) -> &'static str {
         Refusal::WindowExceeded => {
             "requests arrived too late for the server to tell whether they are duplicates. If the cluster was just \
              restored, they may be retries of lost transactions. Otherwise, look for a slow network or for clients \
-             with too many requests in flight. To allow later retries, raise ledger.retain_entries or archive.size"
+             with too many requests in flight. To give clients more time to retry, raise ledger.retain_entries or \
+             archive.size"
         }
         Refusal::SessionUnknown => {
             "clients used sessions that had expired (ledger.session_ttl); these clients will \
