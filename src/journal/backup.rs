@@ -105,7 +105,7 @@ impl<W: Write> Writer<W> {
         let block = header.encode();
         if block.len() > BLOCK_MAX {
             return Err(io::Error::other(
-                "there are too many key revocations to fit in one backup file; leave out the oldest source",
+                "too many revoked keys to list in this file; if you gave several backups, leave out the oldest one",
             ));
         }
         to.write_all(&MAGIC)?;

@@ -26,7 +26,7 @@ pub enum Damage {
     Record { file: u64, offset: u32 },
     #[error("file {} cannot be read, even after several attempts: {cause}", file_name(*.file))]
     Unreadable { file: u64, cause: Errno },
-    #[error("its records are inconsistent: {0} is invalid or contradicts earlier records")]
+    #[error("one of its records is invalid or contradicts an earlier one ({0})")]
     Inconsistent(&'static str),
 }
 
@@ -61,14 +61,14 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If you are sure that \
-         the journal was not restored from an old copy, you can delete the file instead",
+        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. Deleting the file \
+         also lets the server start, but do that only if you are sure that the journal is not an old copy",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
     #[error("this server's previous journal is not in {}", .dir.display())]
     Missing { dir: PathBuf },
-    #[error("the journal in {} is outdated: this server has since written a newer journal", .dir.display())]
+    #[error("the journal in {} is outdated: it is older than the journal that this server last wrote", .dir.display())]
     Outdated { dir: PathBuf },
     #[error(
         "the journal in {} belongs to instance {found}, but this server's `instance` file specifies {named}",

@@ -329,7 +329,7 @@ impl Identity {
     pub fn create(&self, path: &Path) -> Result<(), KeyError> {
         let name = &self.name;
         let key = hex(self.key.expose());
-        let head = "# The key of one principal of an Ordain cluster: keep it secret.";
+        let head = "# A client key for an Ordain cluster: keep it secret.";
         create_private(path, &format!("{head}\nname = {name}\nkey = {key}\n"))
     }
 
@@ -388,7 +388,7 @@ impl Forwarding {
         let name = &self.name;
         let participant = self.participant;
         let key = hex(self.key.expose());
-        let head = "# A key shared by one principal and one participant of an Ordain cluster: keep it secret.";
+        let head = "# A key shared by one client and one participant of an Ordain cluster: keep it secret.";
         create_private(path, &format!("{head}\nname = {name}\nparticipant = {participant}\nkey = {key}\n"))
     }
 
