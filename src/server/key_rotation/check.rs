@@ -23,9 +23,9 @@ pub(super) enum ReloadError {
     )]
     Ended,
     #[error(
-        "the file would cut this server off from server {0}. Either a key rotation step was skipped, or that server \
-         has another cluster's keys. If a step was skipped, first reload every server with the previous step's key \
-         file (`ordain key` saves it with the suffix .previous). Then reload with the new file"
+        "the file would cut this server off from server {0}. If you skipped a key rotation step, reload every server \
+         with the previous step's key file (*.previous), and then with the new file. Otherwise, check that server {0} \
+         has this cluster's keys"
     )]
     CutsOff(u8),
     #[error(

@@ -486,7 +486,7 @@ impl Reload {
         // The remarks on rights that were reloaded already begin with "; ", or are empty.
         let rights = self.rights_answer.clone().unwrap_or_else(|why| format!("; {why}"));
         let unsaved =
-            if is_saved { "" } else { "; the revocations are not saved yet, so check the disk that holds state_dir" };
+            if is_saved { "" } else { "; the server has not yet saved its revocations: check the state_dir disk" };
         let text: String = format!("{keys_text}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
         if let Some(stream) = self.command_socket.take() {
             socket::answer(&stream, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });

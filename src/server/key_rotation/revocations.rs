@@ -66,9 +66,9 @@ impl Revocations {
         revocations.follow(ring);
         let warning = (!missing.is_empty()).then(|| {
             format!(
-                "{}: this key file is out of date. It is missing {}. The affected keys stay revoked, because this \
-                 server keeps its own record of revocations. Copy the newest key file here, and reload. If you meant \
-                 to accept those keys again, run `ordain key reload --force`",
+                "{}: this key file is out of date: it {}. This server keeps its own record of revoked keys, so it \
+                 still rejects them. Copy the newest key file here, and reload. If you meant to accept those keys \
+                 again, run `ordain key reload --force`",
                 config.key_path().display(),
                 missing.join(", and ")
             )
@@ -86,7 +86,7 @@ impl Revocations {
                 ["revoked", _, name, times] => {
                     let is_new = ring.revoke_at_least(key, name, times.parse().ok()?).ok()?;
                     if is_new {
-                        missing.push(format!("a revocation of {name} (`revoked = {name} {times}`)"));
+                        missing.push(format!("is missing a revocation of {name} (`revoked = {name} {times}`)"));
                     }
                 }
                 ["old", _] => self.old = Some(OldKey::Accepted(key)),
@@ -94,7 +94,7 @@ impl Revocations {
                     self.old = Some(OldKey::Ended(key));
                     let was_accepted = ring.remove_key(key);
                     if was_accepted {
-                        missing.push(format!("the removal of the old cluster key {key}"));
+                        missing.push(format!("still contains the revoked cluster key {key}"));
                     }
                 }
                 _ => return None,

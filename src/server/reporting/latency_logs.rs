@@ -133,9 +133,9 @@ impl LatencyLogs {
                 self.again_at = now.plus(AGAIN);
                 if !self.is_failing {
                     self.is_failing = true;
-                    let fix = if is_full(&cause) { "; free disk space, or set hist.disk" } else { "" };
+                    let fix = if is_full(&cause) { "; free disk space, or lower hist.disk" } else { "" };
                     warn!(
-                        "{}: {cause}{fix}. Per-stage latencies are not logged until the log can be written",
+                        "{}: {cause}{fix}. Per-stage latencies are not recorded until this file can be written",
                         self.path.display()
                     );
                 }

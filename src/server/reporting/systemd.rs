@@ -180,7 +180,7 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
         State::Learner => format!("catching up with instance {instance}; not accepting requests yet"),
         State::Lost => format!("lost: instance {instance} has stopped ordering for good; see the log to recover"),
         State::NoQuorum if remembered != Instance::NONE => {
-            format!("orders nothing: waiting for a server that runs instance {remembered}")
+            format!("orders nothing: waiting to rejoin instance {remembered} through another server")
         }
         State::NoQuorum if awaited != 0 => {
             let ids = super::ids(awaited);

@@ -65,7 +65,7 @@ impl RightsReload {
             if new.digest(right) != self.rights.digest(right) {
                 remarks += &format!("; {} reloaded", row.key);
             } else if row.origin == Origin::Set {
-                remarks += &format!("; {} was set at startup, so its value in the file is ignored", row.key);
+                remarks += &format!("; {} was set with --set, so its value in the file is ignored", row.key);
             }
         }
         if new != self.rights

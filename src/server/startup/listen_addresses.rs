@@ -73,8 +73,8 @@ fn other_server_here(config: &Config, id: ServerId) -> Option<ServerId> {
 fn wrong_host(server: &Server, other: ServerId, cause: &str) -> StartError {
     let id = server.id;
     let text = format!(
-        "this is the host of server {other}, not of server {id} ({cause}). On this host, use `--id {other}` or \
-         ordain@{other}"
+        "this is the host of server {other}, not of server {id}. Use `--id {other}` or ordain@{other} here. \
+         Details: {cause}"
     );
     StartError::Elsewhere { text, is_name: is_name(&server.host), is_anothers: true }
 }
