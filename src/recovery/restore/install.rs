@@ -148,7 +148,7 @@ impl<'a> Install<'a> {
         for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
             let id = server.id;
             self.site.notices.note(format_args!(
-                "the old server in {} is retired, because the restored cluster runs server {id} at {}",
+                "the old server in {} is retired, because the restored cluster runs server {id} at {}, not here",
                 server.holding.state_dir.display(),
                 self.site.config.server(id).host
             ));
@@ -183,15 +183,15 @@ impl<'a> Install<'a> {
         let inherited = InheritedArchives::of(archives, own, self.site.notices)?;
         if let Some(dispute) = inherited.dispute() {
             self.site.notices.warn(format_args!(
-                "{dispute}. The restored cluster discards the second history. To keep a copy of it, save those files \
-                 elsewhere"
+                "{dispute}. The restored cluster continues the first history and discards the second. To keep a copy \
+                 of the second history, save its archive files elsewhere"
             ));
         }
         if let Some(lack) = inherited.lack() {
             self.site.notices.warn(format_args!(
                 "{lack}. If no other restored server has those transactions, the readers will miss them. Copy the \
-                 missing files into archive.dir, from the original cluster's archive or from the directory FILE.needed \
-                 that `ordain restore --out FILE` created"
+                 missing files into archive.dir. Look for them in the original cluster's archive, or in the `.needed` \
+                 directory that `ordain restore` created next to its output file"
             ));
         }
         Ok(inherited)
@@ -265,9 +265,9 @@ impl<'a> Install<'a> {
         };
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
-            "server {} belongs to instance {held}, but you are restoring a different instance. An earlier restore may \
-             have created {held}. To keep that instance, do not restore again: install it on the remaining servers, \
-             and start them. To discard that instance and all its transactions, add --yes {held}",
+            "this command would replace instance {held} on server {}. That instance may come from an earlier restore. \
+             To keep it, do not restore again: install it on the remaining servers, and start them. To discard that \
+             instance and all its transactions, add --yes {held}",
             server.id
         )))
     }
@@ -366,8 +366,8 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
-            "the records of transactions {from} to {}, except those that a registered reader still needs. To keep all \
-             the records, copy these settings from the original cluster before you start the servers: ledger.profile, \
+            "the oldest transactions ({from} to {}), except those that a registered reader still needs. To retain them \
+             all, copy these settings from the original cluster before you start the servers: ledger.profile, \
              retain_entries, retain_parts and retain_data",
             first.get() - 1
         )

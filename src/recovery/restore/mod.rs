@@ -218,9 +218,9 @@ impl Restore<'_> {
         let finish = if has_same_server_count {
             format!("Finish it with `{}`", self.install_command(&path))
         } else {
-            format!("To finish that restore, go back to a configuration with {} servers", state.servers())
+            format!("To finish that restore, use its configuration, which had {} servers", state.servers())
         };
-        let other = format!("another restore was interrupted ({})", begun(instance, cut));
+        let other = format!("another restore was interrupted. In that restore, the new {}", begun(instance, cut));
         Err(misused(format!("{other}. {finish}. To discard that restore instead, add --yes {instance}")))
     }
 
@@ -322,9 +322,9 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
              installed it, install it on the others too, because all servers must start from the same file"
         ),
         _ => format!(
-            "{out} already exists, and holds a complete restored state: {}. If you are repeating the same restore, \
-             there is nothing left to write, so continue with `ordain install-successor`. If you want a different \
-             restore, delete the file and its copies first",
+            "{out} already exists, and holds a complete restored state, in which the new {}. If you are repeating the \
+             same restore, there is nothing left to write, so continue with `ordain install-successor`. If you want a \
+             different restore, delete the file and its copies first",
             begun(header.instance, file_state.ledger().ancestry().parent().unwrap_or_default())
         ),
     }))

@@ -266,8 +266,8 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
         |problem: &JournalError| matches!(problem, JournalError::Io { cause, .. } if is_disk_failure(cause));
     if let Some(problem) = holding.unread.iter().find(|problem| is_of_disk(problem)) {
         return Err(refused(format!(
-            "{shown} may hold a newer journal, but could not be read because of a disk error: {problem}. Try again, or \
-             omit that source"
+            "{shown} may hold a newer journal, but its disk returned an error. Try again, or omit that source. The \
+             error was: {problem}"
         )));
     }
     for problem in holding.problems() {

@@ -199,7 +199,7 @@ impl<F: Files> InheritedArchives<F> {
         let files = list_of(files.iter().copied());
         Some(format!(
             "the archive{place} shows that the instance was rolled back, so it has two histories: {fork}. The second \
-             history is newer, and is in {files}"
+             history is newer, and is stored in {files}"
         ))
     }
 
@@ -220,7 +220,10 @@ impl<F: Files> InheritedArchives<F> {
         if self.lacking.len() > NAMED_MAX {
             parts.push(format!("some transactions of {} more participants", self.lacking.len() - NAMED_MAX));
         }
-        Some(format!("registered readers still need transactions that no archive here has: {}", parts.join("; ")))
+        Some(format!(
+            "registered readers still need transactions that the available archives lack: {}",
+            parts.join("; ")
+        ))
     }
 }
 

@@ -284,8 +284,8 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(ExpireSuccessorFile => let is_expired = false);
         if is_expired {
             return Some(format!(
-                "the file is too old: it was written at {}, and instance {instance} may have ordered transactions \
-                 since then",
+                "the file is too old to install safely: instance {instance} may have ordered transactions since the \
+                 file was written ({})",
                 rfc3339(written)
             ));
         }
@@ -314,15 +314,17 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
-                "{sign}. To be safe, server {id} must get its state from the other servers. If a majority of the \
-                 servers still has the state of instance {instance}, start those servers, and repeat this command. If \
-                 not, restore again from the newest surviving data of the restored or the original cluster. If nothing \
-                 newer survives, use this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
+                "{sign}. To be safe, server {id} must get its state from the other servers, so start them and repeat \
+                 this command. That works only if a majority of the servers still has the state of instance \
+                 {instance}. Otherwise, restore again from the newest data that you have, whether from the original \
+                 cluster or the restored one. As a last resort, use this file as a backup: `ordain restore {file} \
+                 --yes {instance} --out NEW_FILE`"
             )),
             Objection::Unknown(failure) => refused(format!(
-                "{failure}. That file is needed to check whether server {id} has installed instance {instance} \
-                 before. Repeat this command once the file can be read, or once a majority of the servers is running. \
-                 If the server has never installed that instance, delete the file"
+                "{failure}. That file is needed to check whether server {id} has installed instance {instance} before. \
+                 Make the file readable, and repeat this command. Or start a majority of the servers first, so that \
+                 server {id} can get its state from them. If the server has never installed that instance, delete the \
+                 file"
             )),
         }
     }
@@ -339,8 +341,8 @@ impl<S: Storage> Evidence<'_, S> {
                 continue;
             };
             return Err(refused(format!(
-                "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since the restore, \
-                 restore again, because the restored state does not include them"
+                "a server {runs} at {at}. Stop it. If its cluster (instance {instance}) has ordered transactions since \
+                 the restore, restore again, because the restored state does not include them"
             )));
         }
         Ok(())
