@@ -89,9 +89,8 @@ impl LeftBehind {
             ),
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
-                ". That journal belongs to a cluster that another restore created from the same instance, and that \
-                 cluster has already ordered transactions. Restore from the journals of that cluster, or restore \
-                 without --lossless",
+                ". This instance was already restored once, and the restored cluster has ordered new transactions in \
+                 that journal. Use the restored cluster's journals as the sources, or restore without --lossless",
                 "from that journal alone",
             ),
         };

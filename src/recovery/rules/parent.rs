@@ -112,9 +112,9 @@ impl<F: Files> Parent<F> {
         for pieces in newer.chunk_by(|one, next| one.name.instance == next.name.instance) {
             let other = pieces[0].name.instance;
             let found = format!(
-                "the archive has newer files of instance {other}. You are restoring instance {}, but an earlier \
-                 restore may already have replaced it with {other}. To keep the newer transactions, restore from a \
-                 backup of {other}, or from the file that the earlier restore wrote",
+                "you are restoring instance {}, but the archive has newer files of instance {other}. An earlier \
+                 restore may have created that newer instance. To keep its transactions, restore from one of its \
+                 backups, or from the file that the earlier restore wrote",
                 lineage.instance
             );
             let advice = "To discard everything that the newer instance has ordered";
@@ -128,8 +128,8 @@ impl<F: Files> Parent<F> {
             let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
                 let why = format!(
-                    "{found}. The two instances have different histories even before the restore point. {advice}, add \
-                     --yes {other}"
+                    "{found}. {advice}, add --yes {other} as well. You need --yes because the two histories already \
+                     differ before the point given with --to"
                 );
                 return Err(refused(why));
             }

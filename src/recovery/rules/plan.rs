@@ -137,7 +137,8 @@ fn check_parent<S: Storage>(
     let more = if !names_ancestor {
         &format!(". If these are the right sources, and {parent} has stopped for good, add --yes {parent}")
     } else if is_done {
-        ", which an earlier restore created. Since that restore is done, you only need to start the servers"
+        ". You do not need to restore again: an earlier restore created that instance, and that restore is done. Just \
+         start the servers"
     } else {
         ", which an earlier restore created. To finish that restore, install the file that it wrote on each server \
          with `ordain install-successor FILE`. Then start the servers"
@@ -165,14 +166,14 @@ fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
         return Ok(());
     }
     let servers = recovered.servers();
-    let found = match recovered.voters().len() {
+    let (found, which) = match recovered.voters().len() {
         enough if enough >= majority_of(servers) => {
-            "another source shows that the journals you gave are old copies".to_owned()
+            ("another source shows that the journals you gave are old copies".to_owned(), "the current")
         }
-        found => format!("the sources include only {found}"),
+        found => (format!("the sources include only {found}"), "more"),
     };
     Err(refused(format!(
-        "--lossless needs intact, up-to-date journals from {} of the {servers} old servers, but {found}. Give more \
+        "--lossless needs intact, up-to-date journals from {} of the {servers} old servers, but {found}. Give {which} \
          state directories, or restore without --lossless",
         majority_of(servers)
     )))
@@ -244,8 +245,8 @@ fn check_lost_branch<F: Files>(
     let Some(dispute) = inherited.dispute() else { return Ok(()) };
     let is_archive_given = || inherited.overlooked_rival().is_none();
     if is_lossless || !is_archive_given() {
-        let fix = "To keep the second history, restore from that archive and a backup of the same history. To discard \
-            the second history instead, move its archive files elsewhere";
+        let fix = "You are restoring the first history. To continue with it, move the second history's archive files \
+            elsewhere. To restore the second history instead, give its archive and one of its backups as the sources";
         return Err(refused(format!("{dispute}. {fix}")));
     }
     notices.warn(format_args!("{dispute}. This restore discards that history"));

@@ -122,7 +122,7 @@ pub(super) fn continue_to<F: Files>(
             let Rival { fork, files, undisputed } = history.rival.expect("only a rival disputes");
             format!(
                 "the instance was rolled back, and the sources come from two different histories: {fork}. The second \
-                 history is in {}. Give only the backups and files of the history that you want, or restore with --to \
+                 history is in {}. Choose one history and give only its backups and files, or restore with --to \
                  {undisputed}",
                 list_of(files)
             )

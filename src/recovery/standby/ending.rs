@@ -95,8 +95,8 @@ impl<F: Folder> Standby<F> {
         };
         notices.warn(format_args!(
             "{}: the restore ends at number {number}, and includes everything that the standby has acknowledged. This \
-             directory also has later transactions. If you include them with --to, participants will miss some older \
-             transactions that the standby had not finished fetching",
+             directory also has later transactions, which you can include with --to. However, participants would then \
+             miss some transactions, because the standby had not finished fetching their backlogs for that later point",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -135,17 +135,19 @@ impl<F: Folder> Standby<F> {
         }
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
-                "{dir} is marked as ended, so this standby will no longer copy transactions. Restart `ordain backup \
-                 --follow` anyway, so that it can warn you if the first site comes back"
+                "this standby will no longer copy transactions, because the restored cluster replaces the first site \
+                 ({dir} is marked as ended). Restart `ordain backup --follow` anyway, so that it can warn you if the \
+                 first site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
-                "{dir} is read-only, so it cannot be marked as ended. Never run `ordain backup --follow` on this \
-                 directory again. The standby would resume acknowledging transactions, which would let the first \
-                 site keep ordering alongside the restored cluster"
+                "{dir} is read-only, so the restore cannot record there that the standby must stop copying. Never run \
+                 `ordain backup --follow` on this directory again. The standby would resume acknowledging \
+                 transactions, which would let the first site keep ordering alongside the restored cluster"
             )),
             Err(cause) => {
-                let failed = Error::io(format_args!("nothing was restored: cannot mark {dir} as ended"), cause);
+                let what = format!("nothing was restored: cannot record in {dir} that the standby must stop copying");
+                let failed = Error::io(what, cause);
                 return Err(failed.advise(
                     "Do not delete anything in that directory. Free up space elsewhere on the same disk, and try \
                      again. Alternatively, restore from a copy of the directory, and never run `ordain backup \
