@@ -161,9 +161,9 @@ impl<F: Files> Archives<F> {
             let left_out = self.read(|copies| copies.end_at_tears(index))?;
             if !left_out.is_empty() {
                 notices.warn(format_args!(
-                    "{}: skipping order numbers {left_out}, which follow a gap in an unfinished archive file. After a \
-                     power cut, this is normal, and the standby had not acknowledged those transactions. If there was \
-                     no power cut, the disk is damaged",
+                    "{}: skipping order numbers {left_out}, because an unfinished archive file has a gap before them. \
+                     A power cut can leave such a gap, but only in data that the standby has not yet acknowledged. If \
+                     there was no power cut, the disk is damaged",
                     dir.display()
                 ));
             }
@@ -255,7 +255,7 @@ pub(crate) fn list_of(names: impl IntoIterator<Item = Name>) -> String {
         return names.join(", ");
     }
     format!(
-        "{} and {} more (`ordain journal check` lists them all)",
+        "{} and {} more (see the file list of `ordain journal check`)",
         names[..NAMED_MAX].join(", "),
         names.len() - NAMED_MAX
     )

@@ -50,8 +50,8 @@ impl fmt::Display for RefusedSend {
                 f.write_str("the network link is overloaded; reduce the load")
             }
             libc::EPERM => f.write_str(
-                "allow outgoing UDP in its firewall (see `nft list ruleset`). If `dmesg` reports that the connection \
-                 tracking table is full, raise nf_conntrack_max",
+                "allow outgoing UDP in the sending host's firewall (see `nft list ruleset`). If `dmesg` reports that \
+                 the connection tracking table is full, raise nf_conntrack_max",
             ),
             libc::EACCES => write!(f, "a route or a security policy blocks that address; see `ip route get {host}`"),
             libc::EADDRNOTAVAIL => {
@@ -118,7 +118,10 @@ mod tests {
     fn each_cause_has_its_fix_and_other_failures_are_no_refusals() {
         let to = "[::ffff:127.0.0.2]:7100".parse().unwrap();
         for (errno, fix) in [
-            (libc::EPERM, "to 127.0.0.2:7100 (Operation not permitted): allow outgoing UDP in its firewall"),
+            (
+                libc::EPERM,
+                "to 127.0.0.2:7100 (Operation not permitted): allow outgoing UDP in the sending host's firewall",
+            ),
             (libc::EPERM, "nf_conntrack_max"),
             (libc::ENETUNREACH, "add a route (see `ip route get 127.0.0.2`)"),
             (libc::EADDRNOTAVAIL, "`ip addr`"),

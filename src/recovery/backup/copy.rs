@@ -109,8 +109,8 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
         // This host may lack the memory, and the journal is still worth having. A restore judges again.
         Err(error) => {
             notices.warn(format_args!(
-                "{error}. As a result, the copy may be missing archived transactions that registered readers still \
-                 need. To be safe, copy archive.dir too"
+                "the copy may be missing archived transactions that registered readers still need. To be safe, copy \
+                 archive.dir too. Cause: {error}"
             ));
             return Ok(());
         }

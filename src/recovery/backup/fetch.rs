@@ -83,8 +83,8 @@ impl Source<'_> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
             self.notices.warn(format_args!(
                 "a restore from this backup will also need the archive. Server {} did not report its registered \
-                 readers' positions, so the backup may be missing transactions that those readers acknowledged during \
-                 the backup",
+                 readers' latest positions. After a restore, those readers may therefore need older transactions that \
+                 the backup does not contain",
                 self.server
             ));
             return Ok(());

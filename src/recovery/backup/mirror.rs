@@ -329,11 +329,12 @@ impl Mirror<'_> {
     fn refuse_fork(&self, flaw: &Flaw, source: &Listing, held: &Listing) -> Result<(), Error> {
         let Flaw::Forked { instance, fork, files } = flaw else { return Ok(()) };
         let to = self.to.display();
-        let destination = "elsewhere, or choose a new directory as the destination";
+        let older_files = list_of(files.iter().copied());
+        let older = format!("The older of the two is the second, which is stored in {older_files}");
         // `files` are the branch with the earlier times, and `fork.ours` is where the other branch differs from it.
         let is_older_branch_in_copy = files.iter().any(|name| !source.contains_key(name));
-        let why = if is_older_branch_in_copy {
-            format!("{flaw}. Move those files {destination}")
+        let advice = if is_older_branch_in_copy {
+            format!("{older}. Move those files elsewhere")
         } else {
             // The older branch is the source's, yet it need not be the branch that was lost. So the operator chooses.
             let is_of_other_branch = |name: &Name| {
@@ -341,15 +342,16 @@ impl Mirror<'_> {
                 may_reach_fork && !source.contains_key(name)
             };
             match list_of(held.keys().copied().filter(is_of_other_branch)).as_str() {
-                "" => format!("{flaw}. Move the files of the history that you do not want {destination}"),
+                "" => format!("{older}. Decide which history to keep, and move the other one's files elsewhere"),
                 own => format!(
-                    "instance {instance} was rolled back, so it has two histories: {fork}. The source archive has the \
-                     second history. To keep that history, move {own} {destination}"
+                    "The source archive has the second history. To copy it, move the first history's files ({own}) \
+                     out of the destination"
                 ),
             }
         };
         Err(refused(format!(
-            "cannot copy the archive: {to} would hold two histories, because {why}. Then take a new backup"
+            "cannot copy the archive: {to} would hold two histories, because instance {instance} was rolled back: \
+             {fork}. {advice}. Alternatively, copy to a new directory. Then take a new backup"
         )))
     }
 
