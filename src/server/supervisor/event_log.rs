@@ -12,6 +12,7 @@ use ordain_stats::findings::Finding;
 use ordain_stats::metrics::{CHANGEABLE, State};
 use ordain_types::{Epoch, Incarnation, Instance, LocalTime, SERVERS_MAX, ServerId, Span};
 use ordain_wire::PAYLOAD_MIN;
+use ordain_wire::epoch_change::Reason;
 use ordain_wire::peer::SettingsMismatch;
 use ordain_wire::ping::Slow;
 use tracing::{error, info, warn};
@@ -287,20 +288,23 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "it held up a transaction, or could not hear its peers,"
+            "it either held up a transaction or could not hear its peers"
         };
-        format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
+        format!(" (for {} us, {what}; the failure timeout is {} us)", us(waited), us(bound))
     })
 }
 
 /// The log message for entering a configuration. For all but the first, it includes the reason.
 fn entered_message(epoch: Epoch, instance: Instance, step: Option<Step>) -> String {
     let why = step.map_or_else(String::new, |Step { reason, blocked }| {
-        format!(
-            " (reason: {}; the oldest pending transaction had waited for {} us)",
-            reason.name(),
-            blocked.get() / 1_000
-        )
+        let reason = match reason {
+            Reason::Suspected => "a server timed out",
+            Reason::Admit => "a server joined",
+            Reason::Drain => "a server left gracefully",
+            Reason::Reopen => "a server was readmitted",
+            Reason::Slow => "a server was too slow",
+        };
+        format!(" (reason: {reason}; the oldest pending transaction had waited for {} us)", blocked.get() / 1_000)
     });
     format!("this server entered epoch {epoch} of instance {instance}{why}")
 }
@@ -346,9 +350,9 @@ fn superseded_message(journal_dir: &Path) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "ordering is resuming with a bare majority of the servers, after waiting {} s for one more. Either \
-         journal.patience expired, or the remaining servers have no saved state. Resuming is safe unless one of the \
-         running servers had its journal restored from a backup",
+        "ordering is resuming with a bare majority of the servers. They waited {} s for another server to join, and \
+         gave up because journal.patience expired or the missing servers have no saved state. Resuming is safe unless \
+         one of the running servers had its journal restored from a backup",
         seconds(waited)
     )
 }
@@ -402,8 +406,8 @@ fn differ_message(
     let fix = match why {
         Apart::Always => "use the same configuration file on all servers",
         Apart::Forming => {
-            "use the same configuration file on all servers to form a new cluster. Once the cluster is running, you \
-             can change the setting one server at a time"
+            "use the same configuration file on all servers until the cluster has started for the first time. You can \
+             then change the setting one server at a time"
         }
         Apart::Older => {
             "use the same configuration file on all servers until they all run this version of Ordain. You can then \
@@ -434,9 +438,9 @@ fn too_old_message(server: ServerId) -> String {
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its --drop-after rule: its reader made no progress while its backlog or the archives \
-         were full. The reader may miss transactions, and must register again. `ordain participant list` shows the \
-         readers that are still registered"
+        "{last} was dropped by its --drop-after rule, because the reader made no progress while the backlog or the \
+         archives were full. That reader may miss transactions, and must register again. `ordain participant list` \
+         shows the readers that are still registered"
     )
 }
 
@@ -517,8 +521,8 @@ fn reason_message(why: SnapshotReason) -> String {
             Finding::JournalOutdated.fix()
         ),
         SnapshotReason::Unused => {
-            "its cluster has too few servers left to continue. Nothing is lost, because that cluster never ordered a \
-             transaction"
+            "the cluster has too few servers left to continue. Nothing is lost, because no transaction had been \
+             ordered yet"
                 .to_owned()
         }
         SnapshotReason::NoMemory { bytes } => format!(
