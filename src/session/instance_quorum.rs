@@ -15,9 +15,9 @@ impl std::fmt::Display for OtherOrder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "the cluster was reset, or was restored from a different history. It is now instance {}. Earlier order \
-             numbers and retry tokens may be invalid. Check which transactions the participants have already applied, \
-             and resend only the missing ones",
+            "the cluster was reset, or was restored from another instance's data. It is now instance {}. Earlier \
+             order numbers and retry tokens may be invalid. Check which transactions the participants have already \
+             applied, and resend only the missing ones",
             self.0
         )
     }

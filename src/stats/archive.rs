@@ -28,11 +28,11 @@ impl Hole {
     pub fn warning(&self) -> String {
         let Self { first, last, missing } = *self;
         let earlier = missing.saturating_sub(last.saturating_sub(first).saturating_add(1));
-        let others = if earlier > 0 { format!(", as well as {earlier} earlier order numbers") } else { String::new() };
+        let others = if earlier > 0 { format!(", and {earlier} more in earlier gaps") } else { String::new() };
         format!(
             "all archives are missing order numbers {first} to {last}{others}. A restore from an older backup cannot \
-             get past this gap. Take a new backup, or copy archive files that contain these transactions into \
-             archive.dir. This warning clears when the files before the gap have expired"
+             replay the archive beyond this gap. Take a new backup, or copy archive files that contain these \
+             transactions into archive.dir. This warning clears when the files before the gap have expired"
         )
     }
 }
@@ -193,9 +193,9 @@ impl Archive {
         let limit = size(self.limit_bytes);
         Some(match self.concern()? {
             Concern::LacksNeeded => {
-                "is missing transactions that a registered reader needs, and no other archive has them. If archiving \
-                 is turned off, turn it on again. Otherwise, copy the missing files into archive.dir. If those files \
-                 are lost, remove the reader's cursor, which is named in the server's log"
+                "is missing transactions that a registered reader needs. Turn archiving back on if it is off, or copy \
+                 the missing files into archive.dir. As a last resort, remove the reader's cursor, which is named in \
+                 the server's log"
                     .to_owned()
             }
             Concern::Failed => "has failed: see the server's log for the error".to_owned(),

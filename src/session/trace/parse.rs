@@ -40,7 +40,7 @@ pub enum Reason {
     #[error("unknown status {0:?}: expected `ordered`, `unanswered`, or a reason for refusal such as `overloaded`")]
     Status(String),
     /// A history is too long.
-    #[error("a participant's history has {0} entries, which is more than a client can request")]
+    #[error("a participant's `hist` list has {0} entries, but a trace allows at most 255")]
     History(usize),
     /// An ordered line lacks its answer.
     #[error("the status is `ordered`, but a required field is missing (`order`, `ts` or `parts`)")]
