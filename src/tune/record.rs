@@ -69,8 +69,8 @@ pub enum RecordError {
     System(#[from] io::Error),
     /// The file is damaged, or has another version.
     #[error(
-        "{PATH}: the file is damaged, or was written by a later version ({0}). If you have a backup of the file, \
-         restore it. Otherwise, undo the listed changes by hand, and remove the file"
+        "{PATH}: the file is damaged, or was written by a newer Ordain ({0}). Restore the file from a backup, or undo \
+         by hand the changes that it lists and then remove it"
     )]
     Damaged(String),
 }

@@ -36,7 +36,8 @@ impl fmt::Display for NameError {
         match self {
             Self::Length { got } => write!(f, "the key's name must have 1 to 32 characters, but it has {got}"),
             Self::Character { at, byte } => {
-                write!(f, "byte {byte:#04x} at position {at} of the key's name is invalid: use only A-Z a-z 0-9 . _ -")
+                let found = byte.escape_ascii();
+                write!(f, "the key's name may contain only `A-Z a-z 0-9 . _ -`, but it has `{found}` at position {at}")
             }
         }
     }

@@ -240,7 +240,7 @@ enum_with_text! {
         /// Request number 0.
         RequestZero = 5 => "request number 0 is invalid: request numbers start at 1",
         /// The payload is not as long as its fields say.
-        BadLength = 6 => "the request is too short or too long for the participants that it lists",
+        BadLength = 6 => "the encoded request is truncated or has extra bytes",
         /// A flag or reserved byte that this version does not have.
         BadFlags = 7 => "the request sets a flag or reserved byte that the server's version does not support",
         /// The datagram's messages cannot be split or parsed; concerns no single request (REFUSED with request 0).

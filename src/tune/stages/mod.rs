@@ -410,13 +410,13 @@ impl Checker<'_> {
             ));
         }
         if self.lacks_haltpoll_driver() {
-            let effect = "without this tuning, idle processors wake up more slowly, because no idle driver is loaded \
-                to apply guest_halt_poll_ns";
+            let effect = "without this tuning, idle processors wake up more slowly, because the kernel does not load \
+                its halt polling driver";
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
         if self.profile.fifo && self.has_realtime_groups() {
-            let effect = "without this tuning, RT_GROUP_SCHED denies real-time priority to a service that \
-                has its own control group";
+            let effect = "without this tuning, the server may be denied real-time priority, because this kernel \
+                (built with RT_GROUP_SCHED) denies it to services that have their own cgroup";
             wanted.push(("rt_group_sched=0".to_owned(), effect));
         }
         wanted
