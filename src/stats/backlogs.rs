@@ -275,11 +275,15 @@ impl Lag {
         let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
         let more = if near.next().is_some() { " (other backlogs are near their quotas too)" } else { "" };
         if lag.archived {
-            let state = if full { "is backlogged" } else { "will soon be backlogged" };
+            let state = if full {
+                format!("{cursor} is backlogged")
+            } else {
+                format!("new transactions for {cursor} may soon be refused")
+            };
             return Some(format!(
-                "{cursor} {state}, because most servers' archives cannot store any more transactions. It has \
+                "{state}, because most servers' archives cannot store any more transactions. Its backlog holds \
                  {transactions} unacknowledged transactions{more}. Check whether the archives are full or have failed, \
-                 or let the reader catch up"
+                 or let {cursor} catch up"
             ));
         }
 
@@ -287,14 +291,17 @@ impl Lag {
         let quota = size(quota_bytes);
         let name = if cursor.is_named() { format!(" --cursor {}", cursor.name()) } else { String::new() };
         let what = if full {
-            format!("{cursor} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}")
+            format!(
+                "{cursor} is backlogged: {transactions} unacknowledged transactions fill its quota of {quota}, so new \
+                 ones may be refused"
+            )
         } else {
             format!("{cursor} has used {:.0} % of its quota of {quota}", (share * 100.0).floor())
         };
 
         let or_remove = if cursor.is_named() { ". If its reader is gone for good, remove the cursor" } else { "" };
         Some(format!(
-            "{what}{more}: let it catch up, or raise the quota with `ordain participant add {id}{name} --quota \
+            "{what}{more}. Let it catch up, or raise the quota with `ordain participant add {id}{name} --quota \
              SIZE`{or_remove}"
         ))
     }
@@ -304,9 +311,9 @@ impl Lag {
 #[must_use]
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
-        "{server} is not serving clients, because it needs {} more memory. Free that much memory on its host, and the \
-         server will resume automatically. Either the server is copying another server's state, or the cluster's \
-         limits are higher than this server's settings",
+        "{server} is not serving clients, because it needs {} more memory. This can happen when it copies another \
+         server's state, or when the cluster's limits are higher than its own settings. Free the memory on its host, \
+         and the server will resume automatically",
         size(bytes)
     )
 }
@@ -391,11 +398,9 @@ mod tests {
             Lag::warning(&(7..).zip(kib).map(|(id, kib)| Lag::of(&state(id, *kib, 100), NOW)).collect::<Vec<_>>())
         };
         assert_eq!(warning(&[79]), None);
-        assert!(warning(&[80, 79]).unwrap().starts_with("participant 7 has used 80 % of its quota of 100 KiB: let"));
+        assert!(warning(&[80, 79]).unwrap().starts_with("participant 7 has used 80 % of its quota of 100 KiB. Let"));
         let both = warning(&[99, 80]).unwrap();
-        assert!(
-            both.starts_with("participant 7 is backlogged: 99 ") && both.contains("other backlogs are near"),
-            "{both}"
-        );
+        assert!(both.starts_with("participant 7 is backlogged: 99 "), "{both}");
+        assert!(both.contains("other backlogs are near"), "{both}");
     }
 }

@@ -51,10 +51,15 @@ impl Finding {
     #[must_use]
     pub const fn fix(self) -> &'static str {
         match self {
-            Self::NotPermitted | Self::StateMissing => {
+            Self::NotPermitted => {
                 "if this cluster has run before, check that the disk that holds state_dir is mounted, and restart the \
                  server. If you really want to start over at order number 1, stop all servers, run `ordain \
                  new-instance` for each, and start them again"
+            }
+            Self::StateMissing => {
+                "check that the disk that holds state_dir is mounted, and restart the server. If you really want to \
+                 start over at order number 1, stop all servers, run `ordain new-instance` for each, and start them \
+                 again"
             }
             Self::JournalMissing => {
                 "check that journal.dir is correct and that the same disk is mounted there as before, and restart the \

@@ -57,7 +57,8 @@ pub enum ReadError {
 fn fix(what: &FrontError) -> &'static str {
     match what {
         FrontError::Foreign => {
-            "pass the file that `ordain serve` keeps in its `state_dir`, such as d/state-1/server-1.stats"
+            "pass the file that `ordain serve` keeps in its `state_dir`, such as \
+             /var/lib/ordain/state-1/server-1.stats"
         }
         FrontError::Version { .. } => "read it with the version of `ordain` that wrote it",
         FrontError::Truncated { .. } => {
