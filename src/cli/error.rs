@@ -94,7 +94,10 @@ impl Error {
             ErrorKind::NotADirectory => ("part of the path is a file, not a directory", "choose another path"),
             ErrorKind::AlreadyExists => ("already exists", "choose another path"),
             ErrorKind::StorageFull => ("no space left", "free some space, or choose another disk"),
-            ErrorKind::InvalidData => ("not a text file", "specify a file that `ordain` wrote"),
+            // An error that carries its own cause is printed as it is, below.
+            ErrorKind::InvalidData if source.get_ref().is_none() => {
+                ("not a text file", "specify a file that `ordain` wrote")
+            }
             _ => return Self::io(format_args!("{flag} {}", path.display()), source),
         };
         let status = if source.kind() == ErrorKind::PermissionDenied { Status::Permission } else { Status::Usage };

@@ -85,7 +85,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         (_, true) => Others::Expected,
         _ => Others::Unknown,
     };
-    let report = check_among(&traces, &args.records, options, others)?;
+    let report = check_among(&traces, &args.records, options, others).map_err(|error| match &error {
+        trace::ReadError::File { path, source } if args.records.contains(path) => {
+            Error::file("--records", path, source)
+        }
+        _ => Error::from(error),
+    })?;
     for trace in &report.cut {
         out::note(format_args!("ordain: {trace}: the last line is truncated, and was skipped"));
     }

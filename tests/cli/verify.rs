@@ -666,6 +666,23 @@ fn command_names_what_it_cannot_read() {
 }
 
 #[test]
+fn command_names_the_line_and_the_cause_of_a_malformed_record() {
+    let refusal = |records: &str| {
+        let output = command(&model(7, 0), &["run.trace", "--records", records]);
+        assert_eq!(output.status.code(), Some(2));
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "\n{}\n").unwrap();
+    let path = file.path().to_str().unwrap();
+    let text = refusal(path);
+    assert!(text.starts_with(&format!("ordain: --records {path}: line 2: missing field `order`")), "{text}");
+    assert!(text.contains("must be the output of `ordain query --json`"), "{text}");
+    let text = refusal("none.jsonl");
+    assert!(text.starts_with("ordain: --records none.jsonl: no such file"), "{text}");
+}
+
+#[test]
 fn order_of_nothing_is_not_verified() {
     let dir = tempfile::tempdir().unwrap();
     let trace = dir.path().join("trace");

@@ -118,7 +118,7 @@ fn compare(
         let line = index.order[found];
         if lines.entry(line).tx != tx {
             checker.violation(Kind::NumberTwice, &[line], || {
-                format!("{}: order number {order} is transaction {tx} here, but not in the trace", location())
+                format!("{}: order number {order} is transaction {tx} here, but another one in the trace", location())
             });
             return;
         }
@@ -131,7 +131,7 @@ fn compare(
         let answered = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
         if lines.entry(line).order != order {
             checker.violation(Kind::TxTwice, &[line], || {
-                format!("{}: transaction {tx} has order number {order} here, but not in the trace", location())
+                format!("{}: transaction {tx} has order number {order} here, but another in the trace", location())
             });
         } else if !answered.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
             checker.violation(Kind::AnswerDiffers, &[line], || {

@@ -182,9 +182,15 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 let why = if missing > gaps {
-                    format!("The gap is larger than the count of order numbers missing in this range ({gaps})")
+                    format!(
+                        "Each skipped transaction needs an order number, but the traces leave only {gaps} unused in \
+                         this range"
+                    )
                 } else {
-                    format!("Unanswered requests can explain only {unanswered} of its missing transactions")
+                    format!(
+                        "This participant has skipped {missing_total} in total so far, but unanswered requests can \
+                         explain only {unanswered}"
+                    )
                 };
                 format!(
                     "participant {id}: the sequence number jumps from {earlier} to {later}, skipping {missing}. {why}"
@@ -315,11 +321,11 @@ fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, s
     checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
         let own = placed.map_or(String::new(), |at| {
-            format!(". The traces show transaction {} at order number {}", said.tx, lines.entry(at).order)
+            format!(". In the traces, the first of these transactions has order number {}", lines.entry(at).order)
         });
         format!(
             "participant {id} at sequence number {seq}: the history lists transaction {} at order number {}, but the \
-             traces show transaction {} at order number {}{own}",
+             traces give this sequence number to transaction {} at order number {}{own}",
             said.tx, said.order, line.tx, line.order
         )
     });
@@ -354,9 +360,11 @@ impl Unplaced {
         let known = Known::of(lines, tx);
         if order >= self.above || order == 0 {
             checker.violation(Kind::HistoryWrong, &[self.at], || {
+                if order == 0 {
+                    return format!("{}, but order numbers begin at 1", says());
+                }
                 format!(
-                    "{}, but that number must be at least 1 and less than {}, the order number of the participant's \
-                     next transaction",
+                    "{}, but it must come before the participant's next transaction, which has order number {}",
                     says(),
                     self.above
                 )

@@ -231,11 +231,11 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
-                    "the order contradicts real time: order number {} went to a request that was sent {} ns after the \
-                     higher order number {} had been acknowledged",
-                    lines.entry(other).order,
+                    "the order contradicts real time: a request was sent {} ns after order number {} was acknowledged, \
+                     but got the lower order number {}",
                     sent_ns - entry.done_ns,
-                    entry.order
+                    entry.order,
+                    lines.entry(other).order
                 )
             });
         }
