@@ -573,9 +573,9 @@ tests:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskcostsvote
               summary: Server 1 cannot vote because of its disk.
               description: >-
-                Keep all servers running, and fix the disk; then, if most journals have failed, run `ordain stop --all`
-                and start all servers again. Otherwise, restart each server whose journal has failed, using SIGTERM so
-                that it saves its state.
+                Keep all servers running, and fix the disk; only then restart. If most journals have failed, run
+                `ordain stop --all` and start all servers again. If fewer have failed, restart each affected server,
+                using SIGTERM so that it saves its state.
       - {eval_time: 1m, alertname: OrdainPowerCutNotSurvived}
       - eval_time: 4m
         alertname: OrdainPowerCutNotSurvived

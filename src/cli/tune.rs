@@ -183,7 +183,20 @@ fn in_prose(value: &str) -> &str {
         "there" => "present",
         "not there" => "missing",
         "something else" => "different",
+        "with it" => "ExecStart= with $ORDAIN_TUNING",
         other => other,
+    }
+}
+
+/// A finding's value with the labels that the text output adds, such as those of a network device's two numbers.
+fn labelled(stage: &str, value: &str) -> String {
+    match (stage, value.split_once(' ')) {
+        ("rings", Some((rx, tx))) => format!("rx {rx}, tx {tx}"),
+        ("coalescing", Some(("0", us))) => format!("adaptive-rx off, rx-usecs {us}"),
+        ("coalescing", Some((_, us))) => format!("adaptive-rx on, rx-usecs {us}"),
+        ("stamps", Some((tx, rx))) => format!("tx_type {tx}, rx_filter {rx}"),
+        ("interrupts", Some(("bans", list))) => format!("banned processors {list}"),
+        _ => value.to_owned(),
     }
 }
 
@@ -196,8 +209,8 @@ fn words(finding: &Finding) -> String {
         CheckOutcome::Short(..) | CheckOutcome::ByHand => {
             let reboot = if finding.reboot { " (needs a reboot)" } else { "" };
             let pad = "";
-            let is = in_prose(is);
-            let want = in_prose(want);
+            let is = labelled(stage, in_prose(is));
+            let want = labelled(stage, in_prose(want));
             format!(
                 "{stage:<10}  to fix       {subject}: {is}; should be: {want}{reboot}\n{pad:25}{effect}\n{pad:25}{mend}"
             )

@@ -76,7 +76,7 @@ fn values(kind: Kind) -> String {
         Kind::Map | Kind::Weights | Kind::Allowed | Kind::AllowedOrInherit | Kind::Host => "String",
     };
     let allowed = kind.allowed();
-    let range = allowed.split(" with its unit").next().and_then(|range| range.split(" (").next());
+    let range = allowed.split(" (").next();
     format!("{name}: {}", range.unwrap_or_default().replacen("none,", "`none`,", 1).replacen("never,", "`never`,", 1))
 }
 

@@ -66,11 +66,11 @@ impl Finding {
                  server"
             }
             Self::JournalOutdated => {
-                "put the latest journal back in journal.dir. If another disk is mounted over that directory, unmount \
-                 the disk. Then restart the server. Never restore a journal from a backup"
+                "make sure that journal.dir holds the journal that this server last wrote, never a backup of it. A \
+                 disk that is mounted over that directory may be hiding the journal. Then restart the server"
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
-            Self::JournalDamaged => "repair the disk, and restart the server so that it reads the journal again",
+            Self::JournalDamaged => "repair the disk, and restart the server: it will retry the rejected journal",
             Self::JournalUnusable => "see the last line of the server's log for the fix",
         }
     }

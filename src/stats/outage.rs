@@ -11,8 +11,8 @@ pub const SLOW_SYNC: Span = Span::secs(1);
 /// What to do about a disk that is slow or stalled.
 pub const FIX_DISK: &str = "keep all servers running, and fix the disk";
 /// What to do then, if its journal has failed. The state is only in memory until a clean stop saves it.
-pub const FIX_JOURNAL: &str = "then, if most journals have failed, run `ordain stop --all` and start all servers \
-    again. Otherwise, restart each server whose journal has failed, using SIGTERM so that it saves its state";
+pub const FIX_JOURNAL: &str = "only then restart. If most journals have failed, run `ordain stop --all` and start all \
+    servers again. If fewer have failed, restart each affected server, using SIGTERM so that it saves its state";
 
 /// Why a member orders nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -144,7 +144,7 @@ impl Share {
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({} in flight, share {})", self.principal, self.under_way, self.part)
+        write!(f, "{} ({} in flight, fair share {})", self.principal, self.under_way, self.part)
     }
 }
 

@@ -111,10 +111,10 @@ fn head(report: &Report, page: &mut Page) {
 fn clock_lines(report: &Report, page: &mut Page) {
     let clock = &report.clock;
     let whose = clock.reference.map_or_else(|| "none".to_owned(), |server| format!("server {server}"));
-    let error = or_dash(clock.error_ns.map(micros));
+    let error = clock.error_ns.map_or_else(|| "unknown".to_owned(), |ns| format!("{} us", micros(ns)));
     let eps = or_dash(report.eps_ns.map(micros));
     page.line(format_args!(
-        "  clock      {}; time source: {whose} (max error {error} us)\n             \
+        "  clock      {}; time source: {whose} (max error {error})\n             \
          max error between this server and a peer: {eps} us\n             \
          this host's wall clock is {} ms ahead of cluster time\n             \
          drift {} ppb; packet timestamps: {}",
@@ -322,7 +322,7 @@ fn faults(report: &Report, page: &mut Page) {
         };
         let times = match (error.count, ago(error.last_unix_ms)) {
             (1, last) => format!("once, {last}"),
-            (count, last) => format!("{count} times, first {} and last {last}", ago(error.first_unix_ms)),
+            (count, last) => format!("{count} times between {} and {last}", ago(error.first_unix_ms)),
         };
         let label = if is_restart(&error.key) { "restart" } else { "error" };
         page.line(format_args!("  {label:<11}{times} {when}: {}", error.text));

@@ -190,9 +190,9 @@ impl fmt::Display for SubscriptionError {
             Self::OtherInstance { expected, running } => write_other_instance(f, *expected, *running),
             Self::BeyondCut { position, cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}. The restore discarded everything after \
-                 that point, including this participant's sequence number {position}. Roll the participant back to \
-                 that point or earlier, and subscribe from there"
+                "the cluster was restored to {cut}, and now runs as instance {running}. The restore discarded \
+                 everything after that point, including the transaction with sequence number {position} that this \
+                 participant has read. Roll the participant back to that point or earlier, and subscribe from there"
             ),
             Self::RolledBack { position, seen, .. } => write!(
                 f,

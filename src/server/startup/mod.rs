@@ -303,7 +303,7 @@ impl Assembly {
             .chain(self.table.egress.iter().map(|egress| (egress.thread.name.as_str(), &egress.placed)))
             .chain([("house", &self.house)])
             .filter(|(_, placed)| !placed.is_granted())
-            .map(|(name, placed)| format!("{name} runs on {placed}"))
+            .map(|(name, placed)| format!("the thread `{name}` runs on {placed}"))
     }
 }
 

@@ -833,7 +833,7 @@ mod tests {
         let shares = [Share { principal: "billing-7".to_owned(), under_way: 90, part: 12 }];
         let text = refused_message(700, &[(Refusal::Overloaded, 600), (Refusal::Malformed, 100)], &shares);
         assert!(text.contains("600 with `overloaded`, 100 with `malformed`") && text.contains("spread them"), "{text}");
-        assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, share 12)"), "{text}");
+        assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, fair share 12)"), "{text}");
         let text = refused_message(700, &[(Refusal::SessionsFull, 700)], &[]);
         let limits = "ledger.sessions_per_key (the limit per principal) or ledger.sessions (the total limit)";
         assert!(text.contains(limits), "{text}");

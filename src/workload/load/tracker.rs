@@ -167,7 +167,7 @@ impl Tracker {
         let End::Ordered(view) = done.end else {
             match done.end.cause() {
                 Some(Cause::Forbidden) if !self.has_ordered => self.fail(self.workload.lacks("write.allowed")),
-                Some(Cause::DataUnsupported) if !self.has_ordered => self.fail(WorkloadError::Unsupported("data")),
+                Some(Cause::DataUnsupported) if !self.has_ordered => self.fail(WorkloadError::Unsupported("payloads")),
                 _ => {}
             }
             self.pending.end(number);

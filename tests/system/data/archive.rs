@@ -191,7 +191,7 @@ fn a_hole_is_told_with_its_numbers_also_after_a_restart_until_its_files_are_back
     wait_status(&cluster, 1, |it| it["archive"]["hole"]["first"] == first_in(&files[1]));
     cluster.wait_log(1, &words);
     fs::rename(&moved, &files[1]).unwrap();
-    cluster.wait_log(1, "the gap that affected all archives is gone");
+    cluster.wait_log(1, "the archives no longer have a gap");
     wait_status(&cluster, 1, |it| it["archive"]["hole"].is_null());
 }
 
@@ -365,7 +365,7 @@ fn a_restore_keeps_what_only_a_backlog_in_the_backup_has() {
         if has_file {
             said += &run(&cluster, "install-successor successor --config ordain.toml --id 1", 0, "");
         }
-        assert!(!said.contains("no archive here has"), "{said}");
+        assert!(!said.contains("the available archives lack"), "{said}");
         cluster.spawn_all();
         assert_brings(&mut subscribe(&cluster), &places);
         wait_check(&cluster, 0, "");

@@ -141,7 +141,7 @@ fn a_journal_goes_on_with_a_warning_if_its_disk_lacks_the_reserve_for_data() {
         send_all(&mut connect(&cluster, "billing"), &mut lens, 2, varied(10));
         cluster.kill(1);
         cluster.spawn(1, &["ledger.retain_data=64MiB"]);
-        cluster.wait_log(1, "MiB for checkpoints with payloads");
+        cluster.wait_log(1, "MiB too small for them");
         wait_all_durable(&cluster);
         assert_all_hold(&cluster, &lens);
     });

@@ -138,8 +138,8 @@ fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted
 #[ignore = "long"]
 #[test]
 fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order() {
-    const FIX: &str = "keep all servers running, and fix the disk; then, if most journals have failed, run \
-        `ordain stop --all` and start all servers again. Otherwise, restart each server whose journal has failed";
+    const FIX: &str = "keep all servers running, and fix the disk; only then restart. If most journals have failed, \
+        run `ordain stop --all` and start all servers again. If fewer have failed, restart each affected server";
     let mut cluster = prepare_durable(3, &[]);
     let (mut manager, server) = Manager::new();
     cluster.spawn_by(server, 1, &[&format!("metrics.port={}", free_ports(1))]);

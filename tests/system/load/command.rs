@@ -55,8 +55,8 @@ fn load_keeps_its_ids_and_says_so_unless_it_is_told_to_take_test_ids() {
         load.arg("--key").arg(cluster.key_file(&format!("tester-{test_ids}"))).arg("--trace").arg(&path);
         load.args(test_ids.then_some("--test-ids"));
         let (status, _, said) = run(load);
-        let warning = "participants 1 to 1000, so real participants with those ids may stall. Use --test-ids";
-        let reported = said.lines().filter(|line| line.contains(warning)).count();
+        let is_warning = |line: &&str| line.contains("participants 1 to 1000. ") && line.contains("Use --test-ids");
+        let reported = said.lines().filter(is_warning).count();
         assert_eq!((status, reported), (Some(0), usize::from(!test_ids)), "{said}");
         let ids: Vec<NodeId> =
             trace::read(&path).unwrap().iter().flat_map(|line| &line.parts).map(|part| part.id).collect();
@@ -80,7 +80,7 @@ fn load_says_what_else_it_uses_up() {
     let (_, _, said) = load(&cluster, &[&wide[..], &["--set", "archive.size=0"]].concat());
     assert!(
         said.contains("up to 1,000 participant ids")
-            && said.contains("can store only 5,000")
+            && said.contains("capacity is 5,000 ids")
             && said.contains("transaction for only 0.1 s"),
         "{said}"
     );

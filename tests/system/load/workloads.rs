@@ -134,7 +134,7 @@ fn loads_at_once_count_only_their_own_transactions() {
         wait_until("a load to read the other's transactions", || {
             let Run { report, said, .. } = run(load(&cluster), &format!("{BRIEF} {PATIENT} --workload {workload}"));
             assert_all_ordered(&report);
-            said.contains("transactions from another load test with this key")
+            said.contains("transactions from another load test that uses the same key")
         });
     }
     let other = other.finish();

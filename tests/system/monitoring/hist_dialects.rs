@@ -180,7 +180,7 @@ fn diff_fails_if_the_requests_of_a_tag_have_vanished() {
     let both = steady(3, 1, &["Tag=read,", "Tag=write,"]);
     let folder = Folder::with(&[("both", &both), ("reads", &steady(3, 1, &["Tag=read,"]))]);
     let (status, said, _) = folder.piped("hist diff both reads", b"");
-    assert!(status == 1 && said.contains("failed: a later run has too few requests with the tag write"), "{said}");
+    assert!(status == 1 && said.contains("failed: a later run has too few requests with the tag `write`"), "{said}");
     folder.done("hist diff --tag read both reads");
     folder.done("hist diff reads both");
 }

@@ -9,7 +9,7 @@ use crate::support::routed::router;
 use crate::support::status::text;
 use crate::support::{TIMEOUT, ordain, tx_id, wait_until};
 
-const FIREWALL: &str = "(Operation not permitted): allow outgoing UDP in its firewall";
+const FIREWALL: &str = "(Operation not permitted): allow outgoing UDP in the sending host's firewall";
 const OPEN_FIREWALL: &str = "nft delete table inet own";
 
 fn firewall(matching: &str) -> String {
@@ -147,8 +147,7 @@ fn stop_names_the_firewall_of_its_own_host() {
         for (matching, id) in [("udp dport > 0", 1), ("ip daddr 10.8.3.2", 3), ("udp length < 300", 1)] {
             router(&firewall(matching));
             let address = lan.cluster.client_address(id);
-            let refusal =
-                format!("server {id} cannot be reached, because this host refuses to send datagrams to {address}");
+            let refusal = format!("server {id} cannot be reached. This host refuses to send datagrams to {address}");
             // If a server is late with its status, that is named first.
             wait_until(&refusal, || {
                 let printed = printed_elsewhere(&lan, "stop --all");

@@ -214,7 +214,7 @@ fn damage_within_a_file_is_repaired_in_a_copy_and_stops_a_lossless_restore_that_
 
     rot(&files_in(site.archive(1))[0]);
     let sources = "site/host-1/state-1 --lossless";
-    site.expect(&format!("restore {sources}"), 1, "no archive here has");
+    site.expect(&format!("restore {sources}"), 1, "the available archives lack");
     site.restore(&format!("{sources} copies/archive"));
 }
 

@@ -250,7 +250,7 @@ fn a_reload_names_a_server_of_this_host_that_it_cannot_find() {
         &cluster,
         "key reload --set state_dir=elsewhere",
         69,
-        "server 1 runs on this host, but its process id is not in any stats file",
+        "server 1 runs on this host, but its process id is unknown",
     );
 }
 

@@ -66,7 +66,7 @@ impl SlowServer {
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
             None if self.set_aside => "This means only that the others do not wait for it; it is still up and voting",
-            None => "The server is still voting on time",
+            None => "The server is still keeping up with the cluster",
             Some(GivenUp::Speed) => {
                 "The server cannot keep up, so the cluster is slowing down to that server's pace (see slow.keep)"
             }

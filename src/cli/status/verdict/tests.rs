@@ -86,8 +86,8 @@ fn the_way_back_from_a_time_that_is_ahead_begins_with_the_upgrade() {
         report
     };
     let (status, line) = said(&[1, 2, 3].map(ahead));
-    let end = "4.0 hours, until they match the wall clocks. Upgrade server 3 before you reset cluster time, or the \
-               reset will not work";
+    let end = "4.0 hours, until they match the wall clocks. This restart corrects cluster time only if you upgrade \
+               server 3 first";
     assert!(status == Status::Done && line.ends_with(end), "{line}");
 }
 
@@ -171,7 +171,8 @@ fn nobody_is_called_dead_where_all_are_silent() {
 fn a_server_that_others_hear_is_not_called_dead() {
     let silent = Report::unavailable(3, 3, "no_answer");
     let (status, line) = said(&[up(1, "member"), up(2, "member"), silent]);
-    assert!(status == Status::No && line.contains("does not answer this host, but server 1 can reach it"), "{line}");
+    assert_eq!(status, Status::No, "{line}");
+    assert!(line.contains("does not answer this host, although server 1 can reach it"), "{line}");
     let moved = line.find("current address");
     let firewall = line.find("firewall");
     assert!(moved.is_some() && moved < firewall, "{line}");
@@ -435,7 +436,7 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         ),
         (
             vec![heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)],
-            "server 3. The running servers will wait indefinitely, because journal.patience = never",
+            "server 3. The running servers will never stop waiting, because journal.patience = never",
         ),
         (
             (1..=3).map(|id| heir(id, None, limit)).collect(),
@@ -479,7 +480,7 @@ fn a_silent_server_gets_only_a_cause_that_its_peers_have_seen() {
         (line(5e3, "house", "peer_left"), "server 3 was stopped, and has not rejoined: start it again", false),
         (line(5e3, "house", "other"), "server 3 does not answer: its peers receive nothing from it either", false),
         (line(5e3, "order", "peer_unverified"), "server 1 could not authenticate", true),
-        (line(3.0, "house", "peer_left"), "server 3 does not answer: it is running, because a peer still", false),
+        (line(3.0, "house", "peer_left"), "server 3 does not answer: a peer still receives its traffic, so", false),
     ] {
         assert!(line.contains(words) && line.contains("cluster key") == names_key, "{line}");
     }

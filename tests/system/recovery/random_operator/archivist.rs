@@ -265,7 +265,7 @@ impl Archivist {
         let shown = self.expect(&format!("restore {sources} --out successor"), 2, "add --yes");
         let parent = between(&shown, "add --yes ", "\n").unwrap();
         let said = self.expect(&format!("restore {sources} --yes {parent} --out successor"), 0, "continues");
-        assert!(!said.contains("no archive here has"), "the sources lack what the cursor needs");
+        assert!(!said.contains("the available archives lack"), "the sources lack what the cursor needs");
         for id in 1..=self.site.size {
             assert_eq!(self.run(id, &format!("install-successor successor --id {id}")).0, 0);
         }
