@@ -666,6 +666,18 @@ fn command_names_what_it_cannot_read() {
 }
 
 #[test]
+fn command_reads_a_record_with_the_longest_data() {
+    // These are 64,000 zero bytes in base64.
+    let data = "AAAA".repeat(21_333) + "AA==";
+    let parts: Vec<_> = (0..64).map(|index| serde_json::json!({ "id": u32::MAX - index, "seq": 1 })).collect();
+    let record = serde_json::json!({ "order": 1_000_000, "tx": "f".repeat(32), "parts": parts, "data": data });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("{record}\n")).unwrap();
+    let output = command(&model(7, 0), &["run.trace", "--records", file.path().to_str().unwrap()]);
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+}
+
+#[test]
 fn command_names_the_line_and_the_cause_of_a_malformed_record() {
     let refusal = |records: &str| {
         let output = command(&model(7, 0), &["run.trace", "--records", records]);

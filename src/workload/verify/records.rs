@@ -2,7 +2,7 @@
 //!
 //! A record of a transaction that no trace has is another client's, unless a trace has its number. A file is what one
 //! reader got: a part of the whole order or of one participant's sequence, without a gap and with nothing twice.
-
+//!
 //! **Limits.** One line of a file at a time, of at most [`LINE_MAX`] bytes.
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -11,13 +11,14 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ordain_client::trace::{DataHash, ReadError, parse_hex};
-use ordain_types::TxId;
+use ordain_types::{LONG_DATA_MAX, TxId};
 use serde::Deserialize;
 
 use super::table::End;
 use super::{Checker, Index, Kind, Known};
 
-const LINE_MAX: u64 = 1 << 16;
+/// The longest data takes 4/3 of its size in base64, which leaves ample space for the rest of a record.
+const LINE_MAX: u64 = 2 * LONG_DATA_MAX as u64;
 
 #[derive(Deserialize)]
 struct Record {
