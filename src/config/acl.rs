@@ -339,7 +339,7 @@ mod tests {
             ("a=1; b=2", "put a comma between principals"),
             ("a", "entry 1, `a`: write NAME=IDS"),
             ("a=1,,", "entry 2 is empty"),
-            ("a/b=1", "position 1 of the key's name"),
+            ("a/b=1", "it has `/` at position 1"),
         ] {
             let error = Allowed::read(text).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -608,7 +608,7 @@ fn history_that_ends_before_another_clients_transaction_is_not_checked() {
     let mut lines = one_of_two_clients(false).split_off(99);
     lines[0].parts[0].depth = 0;
     let (status, text) = said(&lines, None);
-    assert!(status == 1 && text.contains("earlier transactions (1)") && !text.contains("contradict"), "{text}");
+    assert!(status == 1 && text.contains("the client requested (1)") && !text.contains("contradict"), "{text}");
     assert!(said(&lines, Some("--strict")).1.contains("history_length: "));
 }
 

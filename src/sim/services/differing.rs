@@ -527,7 +527,7 @@ fn a_reworded_decline_stops_a_replica_with_the_way_to_go_on() {
         hold!(has_stopped(world, 1), "R-DECLINE", "a replica with another text goes on");
         let order = world.cluster.sequence(SHARD).last().expect("a call was ordered").order;
         let told = world.replicas[1].last_stop.clone().unwrap();
-        assert!(told.contains("reworded a decline") && told.contains(&format!("`trust_through` set to {order},")));
+        assert!(told.contains("a reworded decline") && told.contains(&format!("`trust_through` set to {order},")));
 
         world.replicas[1].trust_through = order;
         resume(world, 1);

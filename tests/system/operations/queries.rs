@@ -449,7 +449,7 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     assert!(said.contains(&format!("record of the order has order number {oldest};")), "{said}");
     let output = query(&cluster, &["stream", "--json"]);
     assert_eq!(lines(&output), whole[whole.len() - 1_000..]);
-    assert!(text(&output.stderr).contains(&format!("complete only from order number {oldest}, because older")));
+    assert!(text(&output.stderr).contains(&format!("complete only from order number {oldest}. Older")));
     let early = more[0].tx.to_string();
     assert!(refused(&cluster, &["tx", &early], 1).contains("past retention"));
     // A subscriber that starts there gets all retained records.

@@ -82,7 +82,7 @@ def test_state_ends_with_the_call_however_it_reaches_the_code(batch, connect, ca
     connect(autocommit=True).execute(f"""{BEGUN}; {ENTER}; CREATE TABLE inner_table AS SELECT 1 AS id;
         CREATE TRIGGER enter AFTER DELETE ON inner_table FOR EACH ROW EXECUTE FUNCTION enter(); {schema}""")
     batch(*PLAIN[:8], (f"{statement} & {TENANT[0]}", "x"), TENANT)
-    assert caplog.text.count(f"{SLOWER}: the calls may run") == 1
+    assert caplog.text.count(f"{SLOWER} with other calls. The cause: the calls may run") == 1
 
 
 def test_a_cursor_class_of_the_program_is_seen_through(batch, connect):
