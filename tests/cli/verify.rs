@@ -674,7 +674,9 @@ fn command_reads_a_record_with_the_longest_data() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("{record}\n")).unwrap();
     let output = command(&model(7, 0), &["run.trace", "--records", file.path().to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    // The record was read, and is another client's.
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("none of the given records belongs to these traces"), "{output:?}");
 }
 
 #[test]

@@ -194,7 +194,9 @@ fn refusals_show_a_black_hole_on_every_path_that_their_requests_took() {
         send(&mut rig, 2, DATA_MAX);
         refuse_all(&mut rig, 800)
     });
-    assert!(took[0] > 0 && rig.counters().retries == 3 * 2, "{took:?}");
+    // Only the first request needs two retries. After it, a path is in doubt, and the first retry gets through.
+    assert_eq!(rig.counters().retries, 2 + 3, "{took:?}");
+    assert!(took[0] > 0 && took[4..] == [0; 5], "{took:?}");
 }
 
 /// Refusals earn no retries, so nearly all of these are free ones.
