@@ -77,9 +77,9 @@ impl Mutant {
             _ if world.is_slow() => false,
             Self::RemovedRule(RemovedRule::ForbidAdmitted) => world.has_disks(),
             Self::RemovedRule(RemovedRule::KeepForFastest | RemovedRule::DropEarly) => world.has_replicas(),
-            Self::RemovedRule(
-                RemovedRule::TrustOneArchive | RemovedRule::DeleteNeeded | RemovedRule::RetryAcrossHoles,
-            ) => world.has_archives(),
+            Self::RemovedRule(RemovedRule::TrustOneArchive | RemovedRule::RetryAcrossHoles) => world.has_archives(),
+            // A majority must fill up and delete. Archives for long data are larger.
+            Self::RemovedRule(RemovedRule::DeleteNeeded) => world.has_mostly_small_archives() && !world.has_long_data(),
             Self::RemovedRule(RemovedRule::AllocateUnasked) => world.may_lack_memory(),
             Self::RemovedRule(RemovedRule::JumpWithoutBase) => world.lags_under_load(),
             Self::RemovedRule(RemovedRule::KeepStopFile) => world.has_journals_off(),

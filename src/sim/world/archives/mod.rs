@@ -163,6 +163,11 @@ impl World {
         self.archives.is_some()
     }
 
+    #[cfg(test)]
+    pub(crate) fn has_mostly_small_archives(&self) -> bool {
+        2 * self.each_archive().filter(|archive| archive.size < AMPLE).count() > self.servers.len()
+    }
+
     fn each_archive(&self) -> impl Iterator<Item = &Archive> {
         self.archives.iter().flat_map(|archives| &archives.by_server)
     }
