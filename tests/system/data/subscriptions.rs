@@ -318,7 +318,7 @@ fn what_ends_a_subscription_is_named_with_its_fix() {
     };
     let open = |id, position| Subscription::open(servers(&cluster, "shard"), id, position);
 
-    let other = error(open(ME, Position::new(Instance::new(1), at(5).seq)), "check the addresses");
+    let other = error(open(ME, Position::new(Instance::new(1), at(5).seq)), "Check that the addresses");
     assert!(matches!(other, SubscriptionError::OtherInstance { running, .. } if running == client.instance()));
     assert!(matches!(error(open(OTHER, at(0)), "`read.allowed`"), SubscriptionError::Forbidden));
     let whole = Subscription::of_order(servers(&cluster, "shard"), Position::START);
@@ -326,7 +326,10 @@ fn what_ends_a_subscription_is_named_with_its_fix() {
     let ahead = error(open(ME, at(2_000)), "Either the position belongs to another participant");
     assert!(matches!(ahead, SubscriptionError::PastTheEnd { last, .. } if last.get() == 1_100));
     let none = ordain::Cluster { servers: Vec::new(), ..servers(&cluster, "shard") };
-    assert!(matches!(error(Subscription::open(none, ME, at(0)), "list each"), SubscriptionError::Servers(0)));
+    assert!(matches!(
+        error(Subscription::open(none, ME, at(0)), "list each server once"),
+        SubscriptionError::Servers(0)
+    ));
     let gone = error(open(ME, at(5)), "ordain participant add");
     let SubscriptionError::Gone { next, oldest } = gone else { panic!("{gone}") };
     assert_eq!(next.get(), 6);

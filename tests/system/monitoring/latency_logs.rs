@@ -160,7 +160,9 @@ fn what_a_killed_load_had_measured_is_there() {
         &["--rate", "200", "--warmup", "0s", "--duration", "60s", files[0], files[1], files[2], files[3]],
     );
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let rows = || fs::read_to_string(dir.join("k.hlog")).unwrap_or_default().matches("HISTF").count();
+    // Tagged rows, such as those of hiccups, hold no latencies of requests.
+    let is_row = |line: &&str| line.contains("HISTF") && !line.starts_with("Tag=");
+    let rows = || fs::read_to_string(dir.join("k.hlog")).unwrap_or_default().lines().filter(is_row).count();
     let traced = || fs::read_to_string(dir.join("k.trace")).unwrap_or_default().lines().count();
     wait_until("two rows, and their trace", || rows() >= 2 && traced() >= 200);
     child.kill().unwrap();

@@ -147,7 +147,7 @@ fn stop_names_the_firewall_of_its_own_host() {
         for (matching, id) in [("udp dport > 0", 1), ("ip daddr 10.8.3.2", 3), ("udp length < 300", 1)] {
             router(&firewall(matching));
             let address = lan.cluster.client_address(id);
-            let refusal = format!("server {id} cannot be reached. This host refuses to send datagrams to {address}");
+            let refusal = format!("server {id} is unreachable. This host refuses to send datagrams to {address}");
             // If a server is late with its status, that is named first.
             wait_until(&refusal, || {
                 let printed = printed_elsewhere(&lan, "stop --all");

@@ -446,10 +446,10 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     let whole: Vec<Value> = all.into_iter().chain(more.iter().map(reported)).collect();
     assert_eq!(printed, whole[..printed.len()]);
     let said = refused(&cluster, &["stream", "--from", "7"], 1);
-    assert!(said.contains(&format!("record of the order has order number {oldest};")), "{said}");
+    assert!(said.contains(&format!("oldest retained order number of the cluster, use --from {oldest}\n")), "{said}");
     let output = query(&cluster, &["stream", "--json"]);
     assert_eq!(lines(&output), whole[whole.len() - 1_000..]);
-    assert!(text(&output.stderr).contains(&format!("complete only from order number {oldest}. Older")));
+    assert!(text(&output.stderr).contains(&format!("order numbers below {oldest} are past retention")));
     let early = more[0].tx.to_string();
     assert!(refused(&cluster, &["tx", &early], 1).contains("past retention"));
     // A subscriber that starts there gets all retained records.

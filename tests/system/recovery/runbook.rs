@@ -169,7 +169,8 @@ fn cursors_and_what_only_they_hold_are_in_backups_exports_and_restores() {
     let cursors = |site: &Site| Registry::from(site.connector().reader(TIMEOUT).unwrap()).cursors().unwrap();
     let before = cursors(&site);
     site.repeat("ordain backup one.backup");
-    let export = site.expect("ordain journal export one.backup --json", 0, "in a backlog (23 found)");
+    let export =
+        site.expect("ordain journal export one.backup --json", 0, "except for 23 that a registered participant");
     assert_eq!(["\"data\"", "\"cursor\""].map(|field| export.matches(field).count()), [55, 3]);
     site.repeat("ordain journal export state-1 --json | grep '\"acked\":5,'");
     site.cluster.kill_all();

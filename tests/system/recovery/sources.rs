@@ -80,7 +80,7 @@ fn a_restore_keeps_revocations_and_names_the_records_that_it_drops() {
     site.expect(
         "cp -p old.key cluster.key && ordain restore file --set ledger.retain_data=4KiB",
         2,
-        "of transactions 1 to 28,",
+        "the oldest transactions (1 to 28),",
     );
     let said = site.expect("ordain restore file --yes $ID", 0, "does not list these keys as revoked: billing");
     assert!(!said.contains("dropped"), "{said}");

@@ -136,7 +136,8 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
     assert_said(&two.run("query stream --json"), 0, "\"order\":8,");
     assert_said(&two.run("status --check"), 69, &foreign);
     // As on a host that has never run a server.
-    assert_said(&two.run("stop --all --set state_dir=elsewhere"), 69, "nothing was stopped: no majority");
+    let unclear = "nothing was stopped: it is unclear which instance to stop, because there is no majority";
+    assert_said(&two.run("stop --all --set state_dir=elsewhere"), 69, unclear);
     let stopped = two.run("stop --all");
     assert_said(&stopped, 69, "server 1 has stopped");
     assert_said(&stopped, 69, &format!("belongs to instance {other}, and was left running"));
@@ -170,6 +171,6 @@ fn library_stops_its_own_servers_only() {
     let identity = Identity::derive(&two.own.key(), "local").unwrap();
     let cluster = ordain::Cluster::new(two.addresses().servers, &identity);
     assert_eq!(stop_all(&cluster).unwrap(), [Outcome::Stopped, Outcome::Stopped, Outcome::Silent]);
-    assert!(stop_all(&cluster).unwrap_err().to_string().contains("no majority"));
+    assert!(stop_all(&cluster).unwrap_err().to_string().contains("too few servers report the same instance id"));
     two.assert_other_is_untouched();
 }
