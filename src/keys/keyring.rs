@@ -401,7 +401,7 @@ mod tests {
             ("revoked = a", "line 2: expected"),
             ("revoked = a 0", "line 2: expected"),
             ("revoked = a 1\nrevoked = a 2", "line 3: expected"),
-            ("revoked = a/b 1", "line 2: byte 0x2f"),
+            ("revoked = a/b 1", "line 2: the key's name may contain only"),
             ("revoked = local 1", "line 2: `local` cannot be revoked"),
             ("next = 0202", "line 2: a key must have 64"),
             (&format!("old = {first}"), "k:2: unexpected line"),

@@ -89,9 +89,9 @@ mod tests {
             ([Some(("member", 7)), Some(("member", 7))], Some(8), &[3][..], "orders transactions, but"),
             ([Some(("lost", 7)), Some(("lost", 7))], None, &[3], "does not order"),
             ([Some(("no_quorum", 0)), Some(("no_quorum", 0))], None, &[3], "does not order"),
-            ([Some(("no_quorum", 7)), None], Some(7), &[3], "not known"),
-            ([Some(("no_quorum", 7)), None], None, &[1, 3], "not known"),
-            ([None, None], Some(7), &[3], "not known"),
+            ([Some(("no_quorum", 7)), None], Some(7), &[3], "cannot tell"),
+            ([Some(("no_quorum", 7)), None], None, &[1, 3], "cannot tell"),
+            ([None, None], Some(7), &[3], "cannot tell"),
         ] {
             let (found, line) = foreign([own[0], own[1], other], known);
             assert_eq!(found, marked, "{own:?}");

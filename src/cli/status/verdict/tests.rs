@@ -162,7 +162,7 @@ fn a_first_start_names_the_servers_that_do_not_run_yet() {
 #[test]
 fn nobody_is_called_dead_where_all_are_silent() {
     let (status, line) = said(&[1, 2, 3].map(|id| Report::unavailable(id, 3, "no_answer")));
-    assert!(status == Status::Unreachable && line.contains("not known") && line.contains("cluster key"), "{line}");
+    assert!(status == Status::Unreachable && line.contains("cannot tell") && line.contains("cluster key"), "{line}");
     let (_, line) = said(&[1, 2, 3].map(|id| Report::unavailable(id, 3, "port_closed")));
     assert!(line.contains("does not order") && !line.contains("cluster key"), "{line}");
 }
@@ -201,7 +201,7 @@ fn older_servers_are_distinguished_from_dead_ones() {
     let (status, line) = said(&[Report { safe_to_stop: Some(false), ..up(1, "member") }, older(2), older(3)]);
     assert!(status == Status::No && line.contains("server 2 runs an older version"), "{line}");
     let (_, line) = said(&[older(1), older(2), older(3)]);
-    assert!(line.contains("not known"), "{line}");
+    assert!(line.contains("cannot tell"), "{line}");
 }
 
 #[test]
