@@ -70,8 +70,17 @@ fn a_slow_link_of_the_client_is_not_charged_to_the_participant_of_calls() {
 #[test]
 fn a_slow_link_to_one_server_of_three_is_named_by_the_mean() {
     on_wan(|wan| {
-        wan.set(&[CLIENTS], &[3], DELAY, 0.0).unwrap();
-        let report = Load::start(&Cluster::start_on(wan, 3, &WAITING), &LOAD).report();
+        // A client keeps using a far server once it knows its round trip. It learns that while no other is nearer.
+        wan.set(&[CLIENTS], &[1, 2, 3], DELAY, 0.0).unwrap();
+        let cluster = Cluster::start_on(wan, 3, &WAITING);
+        let load = Load::endless(&cluster, 200, &cluster.file("trace"), &[]);
+        load.assert_served();
+        wan.set(&[CLIENTS], &[1, 2], Span::default(), 0.0).unwrap();
+        // Long enough for the slow start at servers 1 and 2 to be a small share of the delayed requests.
+        for _ in 0..20 {
+            load.assert_served();
+        }
+        let report = load.finish();
         // The client may also give up waiting for that server, which is the same cause in another part.
         let (part, servers) = verdict(&report["breakdown"]["mean"]);
         assert!(["network_to_server", "retries"].contains(&part) && servers == json!([3]), "{report}");
@@ -80,10 +89,30 @@ fn a_slow_link_to_one_server_of_three_is_named_by_the_mean() {
 
 #[ignore = "long"]
 #[test]
+fn a_slow_link_that_the_client_avoids_is_reported_and_fails_the_run() {
+    on_wan(|wan| {
+        wan.set(&[CLIENTS], &[3], DELAY, 0.0).unwrap();
+        let cluster = Cluster::start_on(wan, 3, &WAITING);
+        let report = Load::start(&cluster, &[&LOAD[..], &["--target-p99", "60s"]].concat()).report();
+        assert_ordered_or_shed(&report);
+        let [avoided, seconds] = [&report["servers"][2]["avoided_s"], &report["seconds"]].map(|s| s.as_f64().unwrap());
+        assert!(avoided > seconds / 2.0, "{report}");
+        let names_it = |text: &str| text.contains("server 3") && text.contains("check the network");
+        let warnings = report["warnings"].as_array().unwrap();
+        assert!(warnings.iter().filter_map(Value::as_str).any(names_it), "{report}");
+        assert_eq!(report["targets_met"], false, "{report}");
+    });
+}
+
+#[ignore = "long"]
+#[test]
 fn a_slow_link_between_two_servers_is_named() {
     on_wan(|wan| {
         wan.set(&[1], &[2], DELAY, 0.0).unwrap();
-        assert_names(&Cluster::start_on(wan, 3, &WAITING), "network_between_servers", &[1, 2]);
+        let cluster = Cluster::start_on(wan, 3, &WAITING);
+        // Server 3 does not wait for that link, so the client would move most requests there.
+        wan.set(&[CLIENTS], &[3], Span::default(), 1.0).unwrap();
+        assert_names(&cluster, "network_between_servers", &[1, 2]);
     });
 }
 
