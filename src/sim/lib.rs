@@ -262,6 +262,7 @@
 //! | S354 | a retry's record leaves the ledger while the retry is in flight | R-LATE | `scenarios` |
 //! | S355 | calls with data follow each other on a path that is narrower than a piece | R-LONG-RETRY | `scenarios` |
 //! | S356 | the archives share many holes, and a peer keeps getting files | R-ARCHIVED, R-GONE | `scenarios` |
+//! | S357 | a server is deaf from the moment at which it joins, and stutters | R-GONE | `scenarios` |
 //! | S358 | only the short pieces of long data arrive, and the cluster refuses it | R-LONG-RETRY | `scenarios` |
 
 use std::fmt;

@@ -180,6 +180,8 @@ pub enum Fix {
     HideFullFromOlder,
     /// A server that cannot hear a peer's fetches does not report its archive to that peer.
     ReportOnlyInTouch,
+    /// A server's own stalls do not pass for contact with a peer that has never answered it.
+    NoticeDeafnessDespiteStalls,
     /// An older release's archive may lack what is before a whole archive, or before all archives.
     CompareOlderWithPeers,
     /// An older peer is asked again for what it has lacked, if it may have got that without a change of its report.

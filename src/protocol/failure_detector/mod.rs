@@ -147,6 +147,8 @@ pub(crate) struct FailureDetector {
     silent: ServerSet,
     lagging: ServerSet,
     since: LocalTime,
+    /// Like `since`, but a stall of this process does not move it.
+    listens_since: LocalTime,
     /// By server: when its timeouts last restarted.
     watched_since: [LocalTime; SERVERS_MAX],
     /// By server: when its silence last exceeded the timeout.
@@ -199,9 +201,10 @@ impl FailureDetector {
         self.waits[server.index()]
     }
 
-    /// When a peer last showed that it hears this server. If it never did, [`since`](Self::since).
+    /// When a peer last showed that it hears this server. If it never did, when this server began to listen in this
+    /// configuration. Stalls do not count, or a deaf server that stutters would always believe that it is heard.
     pub(crate) fn last_heard_by(&self, peer: &Peer) -> LocalTime {
-        peer.echoed_at.unwrap_or(self.since)
+        peer.echoed_at.unwrap_or(self.listens_since)
     }
 
     /// Whether a majority, including this server, was recently reachable in both directions.
@@ -256,6 +259,7 @@ impl FailureDetector {
             self.waits[server.index()] = None;
         }
         self.since = now;
+        self.listens_since = now;
         self.check_at = now;
         self.stalls = Default::default();
     }
@@ -268,6 +272,11 @@ impl FailureDetector {
 
     /// Restarts the timeouts, because this server could not watch its peers until now.
     pub(crate) fn restart(&mut self, now: LocalTime) {
+        self.listens_since = now;
+        self.restart_timeouts(now);
+    }
+
+    fn restart_timeouts(&mut self, now: LocalTime) {
         self.since = now;
         self.check_at = now;
         self.watched_since = [now; SERVERS_MAX];
@@ -289,7 +298,8 @@ impl FailureDetector {
         // A poll that comes more than D / 2 after it was asked for shows that this process did not run.
         let has_stalled = self.expected.is_some_and(|at| now.local.since(at).get() * 2 > d.get());
         if has_stalled {
-            self.restart(now.local);
+            self.restart_timeouts(now.local);
+            mutate!(NoticeDeafnessDespiteStalls => self.listens_since = now.local);
             self.stalls.rotate_left(1);
             self.stalls[STALLS_EXCUSED - 1] = now.local;
         }

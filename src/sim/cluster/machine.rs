@@ -39,6 +39,8 @@ pub(crate) struct Machine {
     pub(crate) is_disk_stalled: bool,
     /// How much longer its datagrams take, in both directions.
     pub(crate) distance_ns: u64,
+    /// Its server takes no turn before this time.
+    pub(crate) paused_until: u64,
 }
 
 pub(crate) struct Server {
@@ -70,11 +72,13 @@ impl Machine {
             speaks: Features::ALL,
             is_disk_stalled: false,
             distance_ns: 0,
+            paused_until: 0,
         }
     }
 
     pub(super) fn due_at(&self) -> u64 {
-        self.server.as_ref().map_or(self.boots_at, |server| server.wake_at.min(self.archive_due_at()))
+        let Some(server) = &self.server else { return self.boots_at };
+        server.wake_at.max(self.paused_until).min(self.archive_due_at())
     }
 
     pub(super) fn archive_due_at(&self) -> u64 {

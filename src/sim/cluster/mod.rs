@@ -179,7 +179,8 @@ impl Cluster {
 
     /// If a server is due, gives it a turn, sends its datagrams, and checks what it has delivered.
     fn step_server(&mut self, index: usize) -> Result<(), Broken> {
-        let Some(server) = self.machines[index].server.as_mut().filter(|server| server.wake_at <= self.now) else {
+        let Machine { server, paused_until, .. } = &mut self.machines[index];
+        let Some(server) = server.as_mut().filter(|server| server.wake_at.max(*paused_until) <= self.now) else {
             return Ok(());
         };
         server.take_turn(self.now, &self.options, &mut self.rng);

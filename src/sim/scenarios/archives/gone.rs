@@ -351,6 +351,34 @@ fn a_deaf_server_holds_readers_up_no_longer_than_a_dead_one() {
     });
 }
 
+/// After a restart of all, C becomes a member, and goes deaf before any peer has echoed it. It never sees A's barrier,
+/// so A can call nothing gone for as long as C reports.
+#[test]
+fn s357_a_deaf_server_that_stutters_stops_reporting_although_it_was_never_echoed() {
+    needs_fix(Fix::NoticeDeafnessDespiteStalls, "told AskElsewhere", Setup::of(&[SHORT; 3]), |cluster| {
+        cluster.send(150);
+        cluster.run(SECOND);
+        for server in [A, B, C] {
+            cluster.stop(server);
+        }
+        for server in [A, B, C] {
+            cluster.boot(server).unwrap();
+        }
+        cluster.run_until("C to rejoin", |it| it.roles(C).is_member());
+        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(C, _)));
+        cluster.transit.retain(|_, datagram| datagram.to.server() != Some(C));
+
+        for _ in 0..6 {
+            cluster.run(300 * MS);
+            cluster.machines[C].paused_until = cluster.now + 200 * MS;
+            cluster.run(200 * MS);
+        }
+        let told = cluster.read(A, 1);
+        hold!(told == Told::Gone, "R-GONE", "after three seconds, a reader is still told {told:?}");
+        Ok(())
+    });
+}
+
 /// A runs a release without HOLDING, to which "full" says that an archive ends at its synced number.
 #[test]
 fn unreadable_files_are_not_gone_during_an_upgrade() {
