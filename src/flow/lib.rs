@@ -185,6 +185,14 @@ impl Control {
         most - waiting as usize
     }
 
+    /// Whether a principal that asks now has had less than half of its share lately. Limits other than the window use
+    /// this to keep their last room for those who have not filled them.
+    #[cold]
+    pub fn is_light_user(&mut self, now: LocalTime, principal: Principal) -> bool {
+        let share = self.shares.find_or_add(principal, now);
+        self.shares.is_light(share)
+    }
+
     /// Something other than the window has no room for another request. Credits must say so, or clients keep sending.
     #[cold]
     pub fn shrink_to_in_flight(&mut self) {

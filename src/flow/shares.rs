@@ -250,15 +250,22 @@ impl Shares {
         row.recent < self.weighted_part(row, self.recent) + AHEAD * FIXED_POINT_ONE
     }
 
-    /// The capacity that the principal of `share` has, however full the window of `size` is. Only a light user has any:
-    /// one with less than half of its weighted part of the recent admissions. It may fill its part of the window.
+    /// Whether a principal is a light user: one with less than half of its weighted part of the recent admissions.
     #[inline]
-    pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
+    pub(super) fn is_light(&self, share: Share) -> bool {
         let row = &self.rows[usize::from(share.row)];
         // `FIXED_POINT_ONE` stands for the request that would be admitted next.
-        if row.recent + FIXED_POINT_ONE > self.weighted_part(row, self.recent) / 2 {
+        row.recent + FIXED_POINT_ONE <= self.weighted_part(row, self.recent) / 2
+    }
+
+    /// The capacity that the principal of `share` has, however full the window of `size` is. Only a light user has any.
+    /// It may fill its part of the window.
+    #[inline]
+    pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
+        if !self.is_light(share) {
             return 0;
         }
+        let row = &self.rows[usize::from(share.row)];
         let allowance = self.weighted_part(row, size);
         let cost_in_flight = row.in_flight + row.extra;
         let left = allowance.saturating_sub(cost_in_flight);

@@ -434,21 +434,21 @@ impl Records {
         Some(older[older.len() - wrapped..].iter().chain(&newer[newer.len() - (count - wrapped)..]))
     }
 
-    /// How many quarters of the tightest limit the records after this number fill. They begin to be dropped at four.
-    pub(super) fn quarters_after(&self, order: OrderNo) -> usize {
+    /// How many eighths of the tightest limit the records after this number fill. They begin to be dropped at eight.
+    pub(super) fn eighths_after(&self, order: OrderNo) -> usize {
         if order >= self.last {
             return 0;
         }
         let first = order.next().max(self.first());
         let Some(extent) = self.since(first) else { return 0 };
-        let by_count = (4 * extent.records / self.len_max).max(4 * extent.parts / self.parts_max);
+        let by_count = (8 * extent.records / self.len_max).max(8 * extent.parts / self.parts_max);
         // A record with data tells how much data follows it. Millions may have none, so the steps grow. They may skip
         // records with data, and so underestimate. The result only paces the archives, and decides no outcome.
         let mut ahead = 0;
         while self.data.retained() > 0
             && let Some(record) = self.record(OrderNo::new(first.get() + ahead))
         {
-            if let Some(by_data) = self.data.quarters_from(record.row.data) {
+            if let Some(by_data) = self.data.eighths_from(record.row.data) {
                 return by_count.max(by_data);
             }
             ahead += 1 + ahead / 8;

@@ -264,6 +264,7 @@
 //! | S356 | the archives share many holes, and a peer keeps getting files | R-ARCHIVED, R-GONE | `scenarios` |
 //! | S357 | a server is deaf from the moment at which it joins, and stutters | R-GONE | `scenarios` |
 //! | S358 | only the short pieces of long data arrive, and the cluster refuses it | R-LONG-RETRY | `scenarios` |
+//! | S359 | a flood outruns the archives, while another principal sends little | R-STALL | `scenarios` |
 
 use std::fmt;
 

@@ -246,6 +246,10 @@ pub enum Fix {
     WaitForOneArchive,
     /// They wait only for a limited time.
     LimitStall,
+    /// A light user goes on while other senders wait for the archives.
+    SpareLightUsers,
+    /// It does wait once only the room for the requests in flight is left.
+    StopLightUsersLast,
     /// A late retry that waits at a server without a quorum is told so when it is retransmitted.
     TellHeldRetryNoQuorum,
     /// After `no_quorum` or `not_member`, a request goes to the next server that responds, even if that is avoided.

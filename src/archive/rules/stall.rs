@@ -2,22 +2,27 @@
 //!
 //! **Why one archive is enough.** To wait for a majority would stop senders whenever one server is down and one disk
 //! stalls. The others fetch what they miss.
+//! **Why light users wait last.** A flood fills retention again as soon as it may. If all senders stopped at the same
+//! mark, a principal that sends next to nothing would be refused as often as the flood.
 //! **Limits**: [`STALL_MAX`], or a disk that hangs would stop all ordering.
 //!
 //! Senders wait only if some writer's archive is working, stalled or loading. After the limit they go on, and wait
 //! again only once an archive has kept up. Commands are ordered meanwhile. Until some archive has said what it has
-//! synced, a server that has joined takes half of retention to have been unsynced at that moment.
+//! synced, a server that has joined takes [`SYNC_AT_EIGHTHS`] to have been unsynced at that moment.
 
+use ordain_protocol::replica::WhoWaits;
 use ordain_types::{LocalTime, OrderNo, Span, mutate};
 use ordain_wire::archive::{Health, STALL_MAX};
 
 use super::reports::{Progress, Reports};
 
-/// An archive syncs at once when so many quarters of retention are unsynced.
-pub const SYNC_AT_QUARTERS: usize = 2;
-/// It keeps up while there are fewer than these. The last quarter is for the requests in flight.
-const WAIT_AT_QUARTERS: usize = 3;
-const _: () = assert!(SYNC_AT_QUARTERS < WAIT_AT_QUARTERS, "an archive syncs before senders have to wait for it");
+/// An archive syncs at once when so many eighths of retention are unsynced.
+pub const SYNC_AT_EIGHTHS: usize = 3;
+/// It keeps up while there are fewer than these. So a quarter of retention may fill during a sync.
+const BEHIND_AT_EIGHTHS: usize = 5;
+/// From here on, light users wait too. The last quarter is for the requests in flight.
+const FAR_BEHIND_AT_EIGHTHS: usize = 6;
+const _: () = assert!(SYNC_AT_EIGHTHS < BEHIND_AT_EIGHTHS, "an archive syncs before senders have to wait for it");
 
 impl Progress {
     /// Whether it catches up if senders wait. A server that is no writer may not even get the order.
@@ -36,43 +41,63 @@ pub enum Pace {
     KeepsUp,
     /// None does, but one that is slow, stalled or loading may catch up.
     Behind,
+    /// The same, and the room for light users is used up.
+    FarBehind,
     /// None will before somebody acts.
     #[default]
     Stopped,
 }
 
 impl Pace {
-    /// `quarters_after` says how many quarters of retention the transactions after a number fill. This server has joined
+    /// `eighths_after` says how many eighths of retention the transactions after a number fill. This server has joined
     /// after the number `joined_after`.
-    pub fn of(reports: &Reports, joined_after: OrderNo, quarters_after: impl Fn(OrderNo) -> usize) -> Self {
-        let unsynced_quarters = |synced: OrderNo| {
+    pub fn of(reports: &Reports, joined_after: OrderNo, eighths_after: impl Fn(OrderNo) -> usize) -> Self {
+        let unsynced_eighths = |synced: OrderNo| {
             let is_loading = synced.get() == 0;
             mutate!(SendWhileLoading => let is_loading = false);
             if !is_loading {
-                return quarters_after(synced);
+                return eighths_after(synced);
             }
             // All archives are loading, and are taken to have kept up before. Or each start would refuse its first requests.
-            quarters_after(synced).min(SYNC_AT_QUARTERS + quarters_after(joined_after))
+            eighths_after(synced).min(SYNC_AT_EIGHTHS + eighths_after(joined_after))
         };
-        judge_pace(reports.progress(), unsynced_quarters)
+        judge_pace(reports.progress(), unsynced_eighths)
+    }
+
+    const fn is_behind(self) -> bool {
+        matches!(self, Self::Behind | Self::FarBehind)
     }
 }
 
 /// Judges by the archive that has synced most, since it is enough that one keeps up.
-fn judge_pace(mut archives: impl Iterator<Item = Progress> + Clone, quarters_after: impl Fn(OrderNo) -> usize) -> Pace {
+fn judge_pace(mut archives: impl Iterator<Item = Progress> + Clone, eighths_after: impl Fn(OrderNo) -> usize) -> Pace {
     let synced = archives.clone().map(|archive| archive.report.synced).max().unwrap_or_default();
-    if quarters_after(synced) < WAIT_AT_QUARTERS {
+    let unsynced = eighths_after(synced);
+    if unsynced < BEHIND_AT_EIGHTHS {
         Pace::KeepsUp
-    } else if archives.any(Progress::is_worth_waiting_for) {
+    } else if !archives.any(Progress::is_worth_waiting_for) {
+        Pace::Stopped
+    } else if unsynced < FAR_BEHIND_AT_EIGHTHS {
         Pace::Behind
     } else {
-        Pace::Stopped
+        Pace::FarBehind
     }
 }
 
-/// Whether a majority would keep up at a lower rate. Senders wait for that too, since backlogs rely on a majority.
+/// Senders also wait for a slow majority, since backlogs rely on a majority. Light users need not: if they alone are
+/// admitted, they soon stop being light.
 #[must_use]
-pub fn is_majority_slow(reports: &Reports) -> bool {
+pub fn who_waits_for_majority(reports: &Reports) -> WhoWaits {
+    if is_majority_slow(reports) { all_but_light_users() } else { WhoWaits::Nobody }
+}
+
+fn all_but_light_users() -> WhoWaits {
+    mutate!(SpareLightUsers => return WhoWaits::Everybody);
+    WhoWaits::AllButLightUsers
+}
+
+/// Whether a majority would keep up at a lower rate.
+fn is_majority_slow(reports: &Reports) -> bool {
     reports.is_majority(|report| report.health == Health::Working)
         && !reports.is_majority(|report| report.health == Health::Working && !report.is_behind)
 }
@@ -98,7 +123,7 @@ impl Stall {
     pub fn note(&mut self, pace: Pace, now: LocalTime) {
         if pace == Pace::KeepsUp {
             self.lasted = Span::default();
-        } else if self.pace == Pace::Behind {
+        } else if self.pace.is_behind() {
             // The time runs on across a failure, so a disk that hangs and fails by turns gets no new wait.
             self.lasted = Span::new(self.lasted.get() + now.since(self.noted_at).get());
         }
@@ -109,15 +134,25 @@ impl Stall {
     /// Zero unless the archives are behind now.
     #[must_use]
     pub fn lasted(&self) -> Span {
-        if self.pace == Pace::Behind { self.lasted } else { Span::default() }
+        if self.pace.is_behind() { self.lasted } else { Span::default() }
     }
 
     #[must_use]
-    pub fn holds_senders(&self) -> bool {
-        mutate!(WaitForOneArchive => return false);
+    pub fn who_waits(&self) -> WhoWaits {
+        mutate!(WaitForOneArchive => return WhoWaits::Nobody);
         let limit = self.limit;
         mutate!(LimitStall => let limit = Span::new(u64::MAX));
-        self.pace == Pace::Behind && self.lasted < limit
+        if self.lasted >= limit {
+            return WhoWaits::Nobody;
+        }
+        match self.pace {
+            Pace::KeepsUp | Pace::Stopped => WhoWaits::Nobody,
+            Pace::Behind => all_but_light_users(),
+            Pace::FarBehind => {
+                mutate!(StopLightUsersLast => return WhoWaits::AllButLightUsers);
+                WhoWaits::Everybody
+            }
+        }
     }
 }
 
@@ -126,7 +161,7 @@ mod tests {
     use ordain_wire::archive::Report;
 
     use super::Health::{Failed, Full, Off, Waiting, Working};
-    use super::Pace::{Behind, KeepsUp, Stopped};
+    use super::Pace::{Behind, FarBehind, KeepsUp, Stopped};
     use super::*;
 
     #[test]
@@ -137,19 +172,21 @@ mod tests {
         };
         let aside = |archive| Progress { is_writer: false, ..archive };
         for (case, archives, pace) in [
-            ("just enough is synced", &[at(Working, 26)][..], KeepsUp),
-            ("too little is", &[at(Working, 25)], Behind),
+            ("just enough is synced", &[at(Working, 38)][..], KeepsUp),
+            ("too little is", &[at(Working, 37)], Behind),
+            ("light users have just enough room", &[at(Working, 26)], Behind),
+            ("they have none", &[at(Working, 25)], FarBehind),
             ("one server is down, and one disk stalls", &[at(Working, 90), at(Waiting, 0)], KeepsUp),
-            ("all disks stall, or load", &[at(Waiting, 20), at(Waiting, 0), at(Waiting, 25)], Behind),
-            ("only a peer stores", &[at(Full, 0), at(Off, 0), at(Working, 10)], Behind),
+            ("all disks stall, or load", &[at(Waiting, 20), at(Waiting, 0), at(Waiting, 25)], FarBehind),
+            ("only a peer stores", &[at(Full, 0), at(Off, 0), at(Working, 10)], FarBehind),
             ("none stores", &[at(Full, 20), at(Failed, 10), at(Off, 0)], Stopped),
             ("a server that is set aside keeps up", &[at(Waiting, 0), aside(at(Working, 90))], KeepsUp),
             ("it lags", &[at(Full, 0), aside(at(Working, 10))], Stopped),
             ("an older peer may be full", &[at(Full, 0), Progress { has_holding: false, ..at(Waiting, 0) }], Stopped),
         ] {
             // The ledger is full, with the numbers 1 to 100.
-            let quarters_after = |synced: OrderNo| usize::try_from(100 - synced.get()).unwrap() / 25;
-            assert_eq!(judge_pace(archives.iter().copied(), quarters_after), pace, "{case}");
+            let eighths_after = |synced: OrderNo| 8 * usize::try_from(100 - synced.get()).unwrap() / 100;
+            assert_eq!(judge_pace(archives.iter().copied(), eighths_after), pace, "{case}");
         }
     }
 
@@ -160,15 +197,16 @@ mod tests {
             (100, Behind, true, 0),
             (120, Stopped, false, 0),
             (500, Behind, true, 20),
-            (509, Behind, true, 29),
+            (509, FarBehind, true, 29),
             (510, Behind, false, 30),
             (511, Stopped, false, 0),
-            (512, Behind, false, 31),
+            (512, FarBehind, false, 31),
             (513, KeepsUp, false, 0),
             (600, Behind, true, 0),
         ] {
             stall.note(pace, LocalTime::default().plus(Span::secs(second)));
-            assert_eq!((stall.holds_senders(), stall.lasted()), (holds_senders, Span::secs(lasted_s)), "at {second} s");
+            let is_holding = stall.who_waits() != WhoWaits::Nobody;
+            assert_eq!((is_holding, stall.lasted()), (holds_senders, Span::secs(lasted_s)), "at {second} s");
         }
     }
 }

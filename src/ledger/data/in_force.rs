@@ -53,10 +53,10 @@ impl Ledger {
         self.records.data_retained()
     }
 
-    /// How many quarters of retention the records after this number fill, by the limit that they are nearest to.
+    /// How many eighths of retention the records after this number fill, by the limit that they are nearest to.
     #[must_use]
-    pub fn quarters_after(&self, order: OrderNo) -> usize {
-        self.records.quarters_after(order)
+    pub fn eighths_after(&self, order: OrderNo) -> usize {
+        self.records.eighths_after(order)
     }
 
     /// The oldest record that would stay if the servers were configured with these limits.

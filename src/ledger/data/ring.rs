@@ -190,11 +190,11 @@ impl DataRing {
         DataRef::of(start)
     }
 
-    /// How many quarters of the limit the items from this retained one on fill; `None` for a record without data.
-    pub(crate) fn quarters_from(&self, data: DataRef) -> Option<usize> {
+    /// How many eighths of the limit the items from this retained one on fill; `None` for a record without data.
+    pub(crate) fn eighths_from(&self, data: DataRef) -> Option<usize> {
         let start = data.cell()?;
         let cells = (self.next + self.cells - start) % self.cells;
-        Some(4 * cells / self.limit.max(1))
+        Some(8 * cells / self.limit.max(1))
     }
 
     /// Whether the data of a record, retained or not, can still be read.

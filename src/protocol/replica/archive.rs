@@ -116,9 +116,9 @@ impl<W: Copy> Replica<W> {
         self.settings.mutation()
     }
 
-    /// Backpressure: while this holds, new requests are refused as `overloaded`.
-    pub const fn wait_for_archives(&mut self, waits: bool) {
-        self.commands.waits_for_archives = waits;
+    /// Backpressure: new requests of these senders are refused as `overloaded`.
+    pub const fn wait_for_archives(&mut self, who: super::WhoWaits) {
+        self.commands.waits_for_archives = who;
     }
 
     /// R-LIMITS: while this holds, this server puts no limit of data in force that would drop records.

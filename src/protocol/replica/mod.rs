@@ -64,6 +64,8 @@ pub use super::interface::io::{Now, Outbox, Refused, Request, Sender, Stamps, To
 pub use super::interface::ledger_plan::LedgerPlan;
 pub use super::interface::settings::{Differs, InForce, Insurance, Redundancy, Settings};
 pub use super::membership::features::Consent;
+#[doc(hidden)]
+pub use super::requests::admission::WhoWaits;
 pub use super::requests::answer::{Answer, Finality};
 pub use super::requests::submission::Submission;
 

@@ -48,6 +48,18 @@ impl Deferral {
     }
 }
 
+/// R-STALL: which senders wait for the archives, from the fewest to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum WhoWaits {
+    /// The archives keep up.
+    Nobody,
+    /// Principals that use less than half of their share go on, since others have caused the wait.
+    AllButLightUsers,
+    /// The rest of retention is needed for the requests in flight.
+    Everybody,
+}
+
 /// What a client's landmark means for its request (R-LANDMARK).
 enum LandmarkCheck {
     Fits,
@@ -431,7 +443,7 @@ impl<W: Copy> Replica<W> {
         }
         let has_backlog = self.streams.has_backlog();
         mutate!(AdmitAmidPieces in self.settings.mutation() => let has_backlog = false);
-        if has_backlog || self.in_flight.is_full() || self.commands.waits_for_archives {
+        if has_backlog || self.in_flight.is_full() || self.must_wait_for_archives(now, key.principal) {
             // Older requests are still waiting for room and have priority, or too few archives keep up with the order.
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
@@ -448,6 +460,15 @@ impl<W: Copy> Replica<W> {
             // The stream is full, so the window is larger than this server can hold.
             self.flow.shrink_to_in_flight();
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
+        }
+    }
+
+    #[inline(always)]
+    fn must_wait_for_archives(&mut self, now: Now, principal: Principal) -> bool {
+        match self.commands.waits_for_archives {
+            WhoWaits::Nobody => false,
+            WhoWaits::AllButLightUsers => !self.flow.is_light_user(now.local, principal),
+            WhoWaits::Everybody => true,
         }
     }
 

@@ -10,6 +10,7 @@ use alloc::vec;
 
 use ordain_types::{DATA_MAX, LocalTime, Span};
 
+use super::admission::WhoWaits;
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
 use crate::ledger::data::cursors::CURSOR_SLOTS;
@@ -29,8 +30,8 @@ pub(crate) struct Commands {
     pub(crate) data_max: usize,
     pub(crate) barriers: Barriers,
     pub(crate) runs: Consent,
-    /// Backpressure: too few archives keep up (R-STALL).
-    pub(crate) waits_for_archives: bool,
+    /// Backpressure: who waits because too few archives keep up (R-STALL).
+    pub(crate) waits_for_archives: WhoWaits,
     /// This server's archive has yet to catch up with the records that were retained before it started.
     pub(crate) is_archive_starting: bool,
     /// This server has an archive, or the report of one (R-GONE).
@@ -51,7 +52,7 @@ impl Commands {
             data_max: DATA_MAX,
             barriers: Barriers::default(),
             runs: Consent::Never,
-            waits_for_archives: false,
+            waits_for_archives: WhoWaits::Nobody,
             is_archive_starting: false,
             knows_archive: false,
             has_placed: false,

@@ -172,7 +172,7 @@ impl Roles {
     /// Whether senders wait because no archive keeps up.
     #[must_use]
     pub fn is_stalled_by_archives(&self) -> bool {
-        self.order.archive.stall.holds_senders()
+        self.order.archive.stall.who_waits() != ordain_protocol::replica::WhoWaits::Nobody
     }
 
     /// Sets the longest such wait.

@@ -39,7 +39,7 @@ use std::time::Duration;
 use ordain_archive::chain::Mark;
 use ordain_archive::rules::gone::seen_by_readable;
 use ordain_archive::rules::reports::{Heard, Reports};
-use ordain_archive::rules::stall::{Pace, SYNC_AT_QUARTERS, Stall, is_majority_slow};
+use ordain_archive::rules::stall::{Pace, SYNC_AT_EIGHTHS, Stall, who_waits_for_majority};
 use ordain_archive::{Exchange, Job, Link, Status, View, buffer_len};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
@@ -156,9 +156,9 @@ impl Archive {
     fn must_sync(&self, feed: &Feed, ledger: &Ledger) -> bool {
         // After a power cut, the archive must find in the ledger all that it had not synced.
         let synced = self.status.synced;
-        let is_half_unsynced = ledger.quarters_after(synced) >= SYNC_AT_QUARTERS;
+        let is_much_unsynced = ledger.eighths_after(synced) >= SYNC_AT_EIGHTHS;
         let can_sync_more = self.status.health == Health::Working && feed.has_passed(synced.get());
-        can_sync_more && (self.is_sync_awaited || is_half_unsynced)
+        can_sync_more && (self.is_sync_awaited || is_much_unsynced)
     }
 
     /// When the next exchange with the thread is due: soon if anything waits for it.
@@ -369,8 +369,8 @@ impl Order {
         // The archive's thread begins only once its server is a member, so the time must not run before.
         let pace = if self.replica.is_member() {
             let joined_after = *archive.joined_after.get_or_insert(ledger.last_order());
-            // An archive's lag is how many quarters of the ledger's retention its unsynced transactions fill.
-            Pace::of(&archive.peers, joined_after, |synced| ledger.quarters_after(synced))
+            // An archive's lag is how many eighths of the ledger's retention its unsynced transactions fill.
+            Pace::of(&archive.peers, joined_after, |synced| ledger.eighths_after(synced))
         } else {
             archive.joined_after = None;
             Pace::Stopped
@@ -378,7 +378,8 @@ impl Order {
         archive.stall.note(pace, now);
         // Senders wait for a limited time while no archive keeps up. They also wait while a majority of the archives
         // works, but no majority keeps up.
-        self.replica.wait_for_archives(archive.stall.holds_senders() || is_majority_slow(&archive.peers));
+        let who = archive.stall.who_waits().max(who_waits_for_majority(&archive.peers));
+        self.replica.wait_for_archives(who);
     }
 
     /// Starts or pauses a feed that the archive's thread does not know of yet. An heir, which is a process restarted

@@ -8,7 +8,7 @@ use ordain_wire::archive::ArchiveMessage;
 
 use super::needs_fix;
 use crate::check::{Broken, hold};
-use crate::scenarios::testbed::users::PARTICIPANT;
+use crate::scenarios::testbed::users::{PARTICIPANT, Task};
 use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed};
 use crate::script::{A, B, C};
 
@@ -76,6 +76,53 @@ fn the_first_requests_after_a_start_do_not_wait_for_the_archive_but_later_ones_d
         cluster.run(SECOND);
         assert_eq!(missing(cluster, last), [0_u64; 0]);
         hold!(is_first_done, "R-STALL", "the first request has waited for an archive that was loading");
+        Ok(())
+    });
+}
+
+/// A flood fills the ledger while the disks stall, until it has to wait. Returns the flood.
+fn flood_until_it_waits(cluster: &mut Testbed) -> Task<u64> {
+    set_stalled(cluster, true);
+    let flood = cluster.begin_send(4 * PAST_MEMORY);
+    cluster.run_until("senders to wait", |cluster| cluster.roles(A).is_stalled_by_archives());
+    flood
+}
+
+/// An eighth of this retention has room for what is sent between two polls.
+const ROOMY: Setup = Setup { retain_entries: 256, data: DataLimits::new(128 << 10, 1 << 20), ..Setup::of(&[AMPLE; 3]) };
+
+#[test]
+fn s359_a_light_user_does_not_wait_with_a_flood() {
+    needs_fix(Fix::SpareLightUsers, "has waited", ROOMY, |cluster| {
+        let flood = flood_until_it_waits(cluster);
+        cluster.client_name = "light";
+        let light = cluster.begin_send(3);
+        cluster.run(SECOND / 10);
+        let is_served = light.is_done();
+        assert!(!flood.is_done());
+        set_stalled(cluster, false);
+        cluster.join(&light);
+        cluster.join(&flood);
+        hold!(is_served, "R-STALL", "a light user has waited for the archives that a flood had outrun");
+        Ok(())
+    });
+}
+
+#[test]
+fn s359_light_users_leave_the_last_quarter_to_the_requests_in_flight() {
+    needs_fix(Fix::StopLightUsersLast, "are unsynced", ROOMY, |cluster| {
+        let mut senders = vec![flood_until_it_waits(cluster)];
+        for name in ["first", "second", "third"] {
+            cluster.client_name = name;
+            senders.push(cluster.begin_send(PAST_MEMORY));
+        }
+        cluster.run(SECOND);
+        let unsynced = cluster.roles(A).ledger().last_order().get();
+        set_stalled(cluster, false);
+        for sender in &senders {
+            cluster.join(sender);
+        }
+        hold!(unsynced < 256 * 7 / 8, "R-STALL", "{unsynced} of 256 retained transactions are unsynced");
         Ok(())
     });
 }
