@@ -185,12 +185,13 @@ impl Control {
         most - waiting as usize
     }
 
-    /// Whether a principal that asks now has had less than half of its share lately. Limits other than the window use
-    /// this to keep their last room for those who have not filled them.
+    /// Whether a principal that asks now has lately had less than half of its share, or only a trickle. The archives'
+    /// limit uses this to keep its last room for those who have not filled it.
     #[cold]
     pub fn is_light_user(&mut self, now: LocalTime, principal: Principal) -> bool {
         let share = self.shares.find_or_add(principal, now);
-        self.shares.is_light(share)
+        // Shares show a flood only at the server that it goes to, and only while it is admitted.
+        self.shares.is_light(share) || self.shares.is_trickling(share)
     }
 
     /// Something other than the window has no room for another request. Credits must say so, or clients keep sending.

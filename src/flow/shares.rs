@@ -32,6 +32,9 @@ const FIXED_POINT_ONE: u32 = 64;
 /// How many requests a principal may be ahead of its share, because its requests do not arrive evenly.
 pub(super) const AHEAD: u32 = 5;
 
+/// So many recent admissions are a trickle: about 250 ordinary requests a second.
+const TRICKLE: u32 = 64;
+
 const SLOTS: usize = PRINCIPALS * 2;
 const FREE: u16 = u16::MAX;
 /// The row shared by all principals that have none of their own.
@@ -256,6 +259,11 @@ impl Shares {
         let row = &self.rows[usize::from(share.row)];
         // `FIXED_POINT_ONE` stands for the request that would be admitted next.
         row.recent + FIXED_POINT_ONE <= self.weighted_part(row, self.recent) / 2
+    }
+
+    /// Whether a principal's recent admissions are few, whatever the others have had.
+    pub(super) fn is_trickling(&self, share: Share) -> bool {
+        self.rows[usize::from(share.row)].recent < TRICKLE * FIXED_POINT_ONE
     }
 
     /// The capacity that the principal of `share` has, however full the window of `size` is. Only a light user has any.

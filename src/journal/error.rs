@@ -84,7 +84,7 @@ pub enum JournalError {
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
         "the state in {} cannot be loaded, because this server needs another {} MiB of memory. The state was saved \
-         when the configured limits were higher. Free some memory, and start this server again",
+         when the configured limits were higher. Free some memory, and try again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },

@@ -8,7 +8,7 @@
 //!
 //! Senders wait only if some writer's archive is working, stalled or loading. After the limit they go on, and wait
 //! again only once an archive has kept up. Commands are ordered meanwhile. Until some archive has said what it has
-//! synced, a server that has joined takes [`SYNC_AT_EIGHTHS`] to have been unsynced at that moment.
+//! synced, a server that has joined orders a quarter of retention before senders wait.
 
 use ordain_protocol::replica::WhoWaits;
 use ordain_types::{LocalTime, OrderNo, Span, mutate};
@@ -22,6 +22,8 @@ pub const SYNC_AT_EIGHTHS: usize = 3;
 const BEHIND_AT_EIGHTHS: usize = 5;
 /// From here on, light users wait too. The last quarter is for the requests in flight.
 const FAR_BEHIND_AT_EIGHTHS: usize = 6;
+/// So much is ordered after a start while all archives are loading. It is the last quarter, which nothing unsynced had.
+const EIGHTHS_WHILE_LOADING: usize = 8 - FAR_BEHIND_AT_EIGHTHS;
 const _: () = assert!(SYNC_AT_EIGHTHS < BEHIND_AT_EIGHTHS, "an archive syncs before senders have to wait for it");
 
 impl Progress {
@@ -55,11 +57,9 @@ impl Pace {
         let unsynced_eighths = |synced: OrderNo| {
             let is_loading = synced.get() == 0;
             mutate!(SendWhileLoading => let is_loading = false);
-            if !is_loading {
-                return eighths_after(synced);
-            }
-            // All archives are loading, and are taken to have kept up before. Or each start would refuse its first requests.
-            eighths_after(synced).min(SYNC_AT_EIGHTHS + eighths_after(joined_after))
+            // Archives that are loading are taken to have kept up before. Or each start would refuse its first requests.
+            let is_trusted = is_loading && eighths_after(joined_after) < EIGHTHS_WHILE_LOADING;
+            if is_trusted { 0 } else { eighths_after(synced) }
         };
         judge_pace(reports.progress(), unsynced_eighths)
     }
@@ -85,7 +85,7 @@ fn judge_pace(mut archives: impl Iterator<Item = Progress> + Clone, eighths_afte
 }
 
 /// Senders also wait for a slow majority, since backlogs rely on a majority. Light users need not: if they alone are
-/// admitted, they soon stop being light.
+/// admitted, they can keep up no more than a trickle.
 #[must_use]
 pub fn who_waits_for_majority(reports: &Reports) -> WhoWaits {
     if is_majority_slow(reports) { all_but_light_users() } else { WhoWaits::Nobody }

@@ -54,7 +54,7 @@ impl Deferral {
 pub enum WhoWaits {
     /// The archives keep up.
     Nobody,
-    /// Principals that use less than half of their share go on, since others have caused the wait.
+    /// Principals that send little go on, since others have caused the wait.
     AllButLightUsers,
     /// The rest of retention is needed for the requests in flight.
     Everybody,

@@ -1,5 +1,6 @@
 //! Archives that store nothing: senders wait for them (R-STALL), a hole in all of them is reported (R-HOLE), and their
 //! ledgers do not count as copies (R-HELD).
+use ordain_client::{Choice, Options};
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::Mutation;
 use ordain_types::{Fix, Span};
@@ -8,8 +9,8 @@ use ordain_wire::archive::ArchiveMessage;
 
 use super::needs_fix;
 use crate::check::{Broken, hold};
-use crate::scenarios::testbed::users::{PARTICIPANT, Task};
-use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed};
+use crate::scenarios::testbed::users::{DATA, PARTICIPANT, Task};
+use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed, id};
 use crate::script::{A, B, C};
 
 /// More transactions than a ledger and the batches for a stalled disk hold together.
@@ -104,6 +105,28 @@ fn s359_a_light_user_does_not_wait_with_a_flood() {
         cluster.join(&light);
         cluster.join(&flood);
         hold!(is_served, "R-STALL", "a light user has waited for the archives that a flood had outrun");
+        Ok(())
+    });
+}
+
+#[test]
+fn s359_neither_does_one_at_another_server() {
+    needs_fix(Fix::SpareLightUsers, "has waited", ROOMY, |cluster| {
+        let flood = flood_until_it_waits(cluster);
+        cluster.run(SECOND / 10);
+        cluster.client_name = "light";
+        let tx = cluster.new_tx();
+        let light = cluster.spawn(move |connector| {
+            let mut client =
+                connector.connect(Options { choice: Choice::Server(id(B)), ..Options::default() }).unwrap();
+            client.send(tx, &[PARTICIPANT], DATA).unwrap();
+        });
+        cluster.run(SECOND / 10);
+        let is_served = light.is_done();
+        set_stalled(cluster, false);
+        cluster.join(&light);
+        cluster.join(&flood);
+        hold!(is_served, "R-STALL", "a light user has waited for a flood at another server");
         Ok(())
     });
 }
