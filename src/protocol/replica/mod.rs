@@ -64,9 +64,9 @@ pub use super::interface::io::{Now, Outbox, Refused, Request, Sender, Stamps, To
 pub use super::interface::ledger_plan::LedgerPlan;
 pub use super::interface::settings::{Differs, InForce, Insurance, Redundancy, Settings};
 pub use super::membership::features::Consent;
-#[doc(hidden)]
-pub use super::requests::admission::WhoWaits;
 pub use super::requests::answer::{Answer, Finality};
+#[doc(hidden)]
+pub use super::requests::commands::WhoWaits;
 pub use super::requests::submission::Submission;
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.

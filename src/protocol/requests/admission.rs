@@ -19,6 +19,7 @@ use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
 
 use super::answer::{Answer, Finality};
+use super::commands::WhoWaits;
 use super::digests::Digests;
 use super::in_flight::{AnswerState, RequestKey, Waiting};
 use super::submission::Submission;
@@ -46,18 +47,6 @@ impl Deferral {
     fn new(why: impl Into<Why>, retry_after: Span) -> Self {
         Self { why: why.into(), retry_after }
     }
-}
-
-/// R-STALL: which senders wait for the archives, from the fewest to the most.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum WhoWaits {
-    /// The archives keep up.
-    Nobody,
-    /// Principals that send little go on, since others have caused the wait.
-    AllButLightUsers,
-    /// The rest of retention is needed for the requests in flight.
-    Everybody,
 }
 
 /// What a client's landmark means for its request (R-LANDMARK).

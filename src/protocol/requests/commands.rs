@@ -10,7 +10,6 @@ use alloc::vec;
 
 use ordain_types::{DATA_MAX, LocalTime, Span};
 
-use super::admission::WhoWaits;
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
 use crate::ledger::data::cursors::CURSOR_SLOTS;
@@ -19,6 +18,18 @@ use crate::membership::features::Consent;
 const ACK_EVERY: Span = Span::millis(200);
 /// How long older builds get to make their offers, which they do only once data is in force.
 const OFFERS_WITHIN: Span = Span::millis(500);
+
+/// R-STALL: which senders wait for the archives, from the fewest to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum WhoWaits {
+    /// The archives keep up.
+    Nobody,
+    /// Principals that send little go on, since others have caused the wait.
+    AllButLightUsers,
+    /// The rest of retention is needed for the requests in flight.
+    Everybody,
+}
 
 /// What one server needs beside the ledger.
 #[derive(Debug)]
