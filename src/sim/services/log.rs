@@ -106,6 +106,8 @@ pub(super) struct Log {
     pub(super) durable: BTreeSet<(NodeId, CallId, Outcome)>,
     /// The calls at which a faulty replica has raised.
     pub(super) raised: BTreeSet<(NodeId, CallId)>,
+    /// Those of them that no healthy peer could answer, because the only one had stopped at a mark (R-MARK).
+    pub(super) raised_without_peer: BTreeSet<(NodeId, CallId)>,
     /// The calls that have killed a replica, until the operator sees to them.
     pub(super) deadly: BTreeSet<(NodeId, ParticipantSeq)>,
     /// The calls that the operator has tried to fail.

@@ -14,7 +14,7 @@ use ordain_wire::data::votes;
 use super::bank::{Kind, Transfer, failure_of};
 use super::coverage::Tried;
 use super::database::{Abilities, Connection, Disk, Surroundings, Tables};
-use super::log::{Place, Row};
+use super::log::{CallId, Place, Row};
 use super::plan::{Coupling, Plan, Retention, Speculation, Trouble, pick};
 use super::world::World;
 use crate::check::{Broken, hold};
@@ -212,6 +212,10 @@ impl World {
         }
         let step = self.replicas[index].process.step(&mut self.cluster);
         self.check_step(index, &step)?;
+        if self.replicas[index].predates_windows && matches!(&step, Step::Returned(error) if is_refusal_of_mark(error))
+        {
+            self.note_calls_without_peer(index);
+        }
         match step {
             Step::Waits => return Ok(()),
             Step::Crashed => self.count(Tried::Crash),
@@ -223,6 +227,20 @@ impl World {
         }
         self.plan_restart(index);
         Ok(())
+    }
+
+    /// Notes the calls at which its peers have raised, and which a replica that has stopped at a mark has not reached.
+    /// Those may fail, unless the shard has another healthy replica.
+    fn note_calls_without_peer(&self, index: usize) {
+        let Replica { shard, cursor, disk, .. } = &self.replicas[index];
+        let mut peers = self.replicas.iter().filter(|other| other.shard == *shard && other.cursor != *cursor);
+        if peers.any(|peer| peer.health == Health::Sound) {
+            return;
+        }
+        let is_reached = |call: CallId| disk.borrow().rows.iter().any(|row| row.call == call);
+        let log = &mut *self.log.borrow_mut();
+        let missed = log.raised.iter().filter(|(raised_at, call)| raised_at == shard && !is_reached(*call));
+        log.raised_without_peer.extend(missed);
     }
 
     fn start_replica(&mut self, index: usize) {

@@ -96,6 +96,20 @@ pub(super) fn resume(world: &mut World, replica: usize) {
     world.replicas[replica].process.resume(world.cluster.now);
 }
 
+pub(super) fn restart_as_older_release(world: &mut World, replica: usize) {
+    world.replicas[replica].process.kill();
+    world.replicas[replica].predates_windows = true;
+    world.replicas[replica].stays_stopped = true;
+    resume(world, replica);
+}
+
+pub(super) fn upgrade(world: &mut World, replica: usize) {
+    world.replicas[replica].process.kill();
+    world.replicas[replica].predates_windows = false;
+    world.replicas[replica].stays_stopped = false;
+    resume(world, replica);
+}
+
 /// Runs until a replica has stopped, or has committed so many calls.
 pub(super) fn await_stop_or_rows(world: &mut World, replica: usize, count: usize) -> Result<(), Broken> {
     world.run_until("the replica", |world| has_stopped(world, replica) || rows(world, replica) >= count)

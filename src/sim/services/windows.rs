@@ -13,8 +13,8 @@ use super::plan::{Plan, Retention, Speculation};
 use super::replicas::{Function, transfer_of};
 use super::scripts::{FOR_EVER, SHARD, assert_needed_in, assert_played_only_with, play_in, world_of};
 use super::steps::{
-    OTHER, Returned, answer_to, assert_needed_among, await_stop_or_rows, call, has_stopped, has_warned, order, resume,
-    rows, sound, step_until, transfer, two_shards, wait_ms,
+    OTHER, Returned, answer_to, assert_needed_among, await_stop_or_rows, call, has_stopped, has_warned, order,
+    restart_as_older_release, resume, rows, sound, step_until, transfer, two_shards, upgrade, wait_ms,
 };
 use super::world::SPEED;
 use super::world::World;
@@ -432,20 +432,6 @@ fn a_store_that_forgets_its_position_among_the_votes_enters_no_round() {
         resume(world, 1);
         Ok(())
     });
-}
-
-fn restart_as_older_release(world: &mut World, replica: usize) {
-    world.replicas[replica].process.kill();
-    world.replicas[replica].predates_windows = true;
-    world.replicas[replica].stays_stopped = true;
-    resume(world, replica);
-}
-
-fn upgrade(world: &mut World, replica: usize) {
-    world.replicas[replica].process.kill();
-    world.replicas[replica].predates_windows = false;
-    world.replicas[replica].stays_stopped = false;
-    resume(world, replica);
 }
 
 #[test]

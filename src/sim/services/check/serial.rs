@@ -143,7 +143,8 @@ impl World {
     fn may_be_forced(&self, shard: NodeId, call: CallId) -> bool {
         let log = self.log.borrow();
         // A healthy peer that answers in time overrules a replica that raises.
-        let has_healthy_peer = self.plan.replicas > 1 && self.plan.is_calm();
+        let has_healthy_peer =
+            self.plan.replicas > 1 && self.plan.is_calm() && !log.raised_without_peer.contains(&(shard, call));
         log.vetoed.contains(&(shard, call)) || (log.raised.contains(&(shard, call)) && !has_healthy_peer)
     }
 

@@ -6,12 +6,14 @@ use ordain_types::NodeId;
 
 use crate::check::Broken;
 use crate::cluster::Step;
+use crate::services::bank::{Kind, Transfer};
 use crate::services::log::{CallId, FailedByVeto, FreshRead, Row};
-use crate::services::plan::{Coupling, Plan, Trouble};
+use crate::services::plan::{Coupling, Plan, Speculation, Trouble};
 use crate::services::replicas::WRONG;
 use crate::services::scripts::{
     FOR_EVER, SHARD, calm_plan, lose_a_race, order_a_call, order_a_transfer, settle_a_call, veto_last_call, world_of,
 };
+use crate::services::steps::{answer_to, await_stop_or_rows, restart_as_older_release, transfer, two_shards, upgrade};
 use crate::services::world::World;
 
 const OTHER: NodeId = NodeId::new(2);
@@ -166,4 +168,26 @@ fn a_difference_that_was_found_excuses_no_later_one() {
     let outcome = last.outcome.clone().map(|result| format!("{result}{WRONG}"));
     world.replicas[1].disk.borrow_mut().rows.push(Rc::new(Row { call: last.call, outcome, record: String::new() }));
     assert_fails(&world, "I50", "differ unseen");
+}
+
+/// The first replica of each shard raises at even amounts. Its peer is of an older release, and stops before that call.
+#[test]
+fn a_replica_that_raises_may_fail_a_call_only_while_its_healthy_peer_is_stopped() {
+    let plan = Plan { speculation: Speculation::All, trouble: Trouble::Raises, ..two_shards(2) };
+    let world = played(plan, |world| {
+        world.replicas[1].process.kill();
+        let marked = Transfer { amount: 1, ..transfer(world, Kind::Sound, &[SHARD, OTHER]) };
+        answer_to(world, marked)?.unwrap();
+        let raising = Transfer { amount: 2, ..transfer(world, Kind::Sound, &[SHARD]) };
+        world.add_caller(vec![raising]);
+        world.run_until("the function to raise", |world| !world.log.borrow().raised.is_empty())?;
+
+        restart_as_older_release(world, 1);
+        await_stop_or_rows(world, 1, 1)?;
+        await_stop_or_rows(world, 0, 2)?;
+        upgrade(world, 1);
+        Ok(())
+    });
+    assert_eq!(std::mem::take(&mut world.log.borrow_mut().raised_without_peer).len(), 1);
+    assert_fails(&world, "I50", "no such table");
 }
