@@ -265,6 +265,8 @@
 //! | S357 | a server is deaf from the moment at which it joins, and stutters | R-GONE | `scenarios` |
 //! | S358 | only the short pieces of long data arrive, and the cluster refuses it | R-LONG-RETRY | `scenarios` |
 //! | S359 | a flood outruns the archives, while another principal sends little | R-STALL | `scenarios` |
+//! | S360 | a program repeats old transactions one by one, for longer than a silence | R-LANDMARK | `scenarios` |
+//! | S361 | a barrier is slow, and the client that waits for it takes long to come back | R-BARRIER | `scenarios` |
 
 use std::fmt;
 

@@ -280,6 +280,10 @@ pub enum Fix {
     SyncBeforeWhole,
     /// After a silence, a client takes a number that its program may know only once a server has checked its landmark.
     CheckKnownNumbers,
+    /// A client whose answers all carry old numbers has its landmark checked before that counts as a silence.
+    ProbeAmidRepeats,
+    /// A server keeps a slow read of the registrations until the most patient client is back from the other servers.
+    KeepReadForWholeRound,
     /// After a start, a quarter of retention is ordered before senders wait for archives that are loading.
     SendWhileLoading,
     /// A server reports the holes that all archives share.

@@ -7,10 +7,11 @@
 //! **Not here**: the timeout that follows from a measured round trip (`reader`).
 
 use ordain_types::{ServerId, ServerSet, Span};
+use ordain_wire::data::backlog::Backlog;
 
 use super::range_read::SERVER_TIMEOUT;
 
-const WAIT_MAX: Span = Span::secs(4);
+const WAIT_MAX: Span = Backlog::PATIENCE_MAX;
 
 #[derive(Debug)]
 pub(super) struct Patience {

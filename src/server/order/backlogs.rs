@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use ordain_protocol::replica::Outbox as _;
-use ordain_types::{Instance, LocalTime, OrderNo, Principal, Refusal, RequestNo, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, OrderNo, Principal, Refusal, RequestNo, SERVERS_MAX, Span, Timestamp, mutate};
 use ordain_wire::client::Refused;
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
@@ -28,8 +28,8 @@ const WAITING_MAX: usize = 256;
 /// A client turns to the next server after 250 ms, so it may miss a reply that takes this long. If ordering is that
 /// slow, its next attempt here must not begin the wait anew.
 const LATE: Span = Span::millis(100);
-/// How long a read is kept for that attempt.
-const KEEP: Span = Span::secs(5);
+/// How long a read is kept for that attempt. The client first waits for every server in turn, and one more turn is slack.
+const KEEP: Span = Span::new(Backlog::PATIENCE_MAX.get() * (SERVERS_MAX as u64 + 1));
 /// In place of the default quota, this tells a client that has named no cursor that it must name one.
 const QUOTA_NAME_REQUIRED: u64 = 0;
 /// The replies to a BACKLOG take no part in flow control.
@@ -227,7 +227,9 @@ impl Order {
         let waited = now.local.since(read.since);
         // The client may have missed a late answer. The read then stays, so that its next attempt needs no new barrier.
         let was_answered_in_time = read.is_answered && waited < LATE;
-        !was_answered_in_time && waited < KEEP
+        let keep = KEEP;
+        mutate!(KeepReadForWholeRound => let keep = Span::secs(5));
+        !was_answered_in_time && waited < keep
     }
 
     fn why_not_backlog(&self, now: Now, pending: &Pending) -> Option<Refusal> {

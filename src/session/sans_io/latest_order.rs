@@ -115,6 +115,11 @@ impl LatestOrder {
         self.is_doubted
     }
 
+    /// Whether the last number learnt is recent for less than half of [`FRESH`] from now.
+    pub(super) fn is_nearly_stale(&self, now: LocalTime) -> bool {
+        now.plus(Span::new(FRESH.get() / 2)) >= self.fresh_until
+    }
+
     /// The server whose datagram is being read usually answers within this time.
     pub(super) fn expect_within(&mut self, usual: Span) {
         self.prompt = PROMPT.max(usual);

@@ -52,6 +52,9 @@ impl Backlog {
     /// A show or a list whose id is less than this after the client's last may be taken for another attempt at that one.
     #[doc(hidden)]
     pub const IDS_APART: u32 = 8;
+    /// A client that has not measured the round trip waits at most this long for one server, and then asks the next.
+    #[doc(hidden)]
+    pub const PATIENCE_MAX: Span = Span::secs(4);
 
     /// Creates the message.
     #[must_use]

@@ -8,7 +8,7 @@
 //! and sends no request until one replies. The local clock decides only when to probe.
 //! **Invariants.** A request's number never changes. Servers that do not support it are neither sent it nor waited for.
 
-use ordain_types::{LocalTime, ServerId, ServerSet};
+use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, mutate};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
 
@@ -77,6 +77,15 @@ impl Machine {
     /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
     fn may_have_missed_encryption(&self, now: LocalTime) -> bool {
         now.since(self.latest.fresh_until) >= CLEAR_TTL && self.sessions.open() > 0 && !self.auth.channel.is_required()
+    }
+
+    /// Probes the servers in time if `answered` is an old number, as a program gets when it sends its outbox again.
+    /// Such answers do not end a silence, and after a silence each of them costs a timeout (`takes_answer`).
+    pub(super) fn probe_amid_repeats(&mut self, now: LocalTime, answered: OrderNo) {
+        mutate!(ProbeAmidRepeats => return);
+        if answered < self.latest.last && self.latest.is_nearly_stale(now) {
+            self.start_probe(now);
+        }
     }
 
     /// Returns whether the last number learnt is recent, and asks for another if not.

@@ -1,6 +1,7 @@
 //! Scenarios in which the library's clients and readers call whole servers (S277, S278).
 mod behind;
 mod health_checks;
+mod slow_progress;
 mod uploads;
 
 use ordain_client::QueryError;

@@ -257,6 +257,14 @@ impl Testbed {
         }
     }
 
+    /// Runs the cluster while a user is frozen, and drops what is sent to that user meanwhile.
+    pub(super) fn run_without_user(&mut self, user: usize, span_ns: u64) {
+        self.users[user].wake_at = self.now + span_ns;
+        self.lose(move |datagram| datagram.is_of_user(user));
+        self.run(span_ns);
+        self.heal();
+    }
+
     /// Hands a user a datagram that the script has withheld.
     pub(super) fn deliver_late(&mut self, datagram: &Transit) {
         let Endpoint::User(user, port) = datagram.to else { panic!("the datagram is not for a user") };

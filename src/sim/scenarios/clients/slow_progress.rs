@@ -1,0 +1,63 @@
+//! Clients whose own waiting must not be the reason for their next wait (S360, S361).
+use ordain_client::{Options, Reader, Registry};
+use ordain_types::{Fix, SERVERS_MAX, Span};
+use ordain_wire::client::ToClient;
+use ordain_wire::data::backlog::Backlog;
+
+use crate::check::{Broken, hold};
+use crate::cluster::MS;
+use crate::scenarios::archives::needs_fix;
+use crate::scenarios::testbed::users::{DATA, PARTICIPANT};
+use crate::scenarios::testbed::{AMPLE, SECOND, Setup, id};
+use crate::script::A;
+
+/// The repeats take about a third of a second, and no answer to them has a new number.
+#[test]
+fn s360_an_outbox_is_sent_again_without_a_timeout() {
+    needs_fix(Fix::ProbeAmidRepeats, "retries", Setup::of(&[AMPLE]), |cluster| {
+        let token = cluster.token();
+        let outbox = [(); 30].map(|()| cluster.new_tx());
+        for tx in outbox {
+            cluster.attempt(tx, DATA, Some(token)).result.unwrap();
+        }
+        let newest = cluster.new_tx();
+        cluster.machines[A].distance_ns = 5 * MS;
+
+        let retries = cluster.call(move |connector| {
+            let mut client = connector.connect(Options { timeout: Span::secs(60), ..Options::default() }).unwrap();
+            client.send(newest, &[PARTICIPANT], DATA).unwrap();
+            for (tx, order) in outbox.into_iter().zip(1..) {
+                assert_eq!(client.send_with(token, tx, &[PARTICIPANT], DATA).unwrap().order.get(), order);
+            }
+            client.counters().machine.retries
+        });
+        hold!(retries == 0, "stuck", "the repeats have taken {retries} retries");
+        Ok(())
+    });
+}
+
+/// The client misses the late reply, and is then away for as long as its longest round of the servers takes. If it had to
+/// wait for a new barrier each time, it would never be answered while barriers take longer than its patience.
+#[test]
+fn s361_a_client_that_comes_back_late_needs_no_new_barrier() {
+    needs_fix(Fix::KeepReadForWholeRound, "another barrier", Setup::of(&[AMPLE; 3]), |cluster| {
+        cluster.add_cursor(None);
+        for machine in &mut cluster.machines {
+            machine.distance_ns = 30 * MS;
+        }
+        cluster.run(2 * SECOND);
+
+        cluster.lose(|datagram| datagram.tells(|message| matches!(message, ToClient::Backlogs(_))));
+        let list = cluster.spawn(|connector| {
+            let reader = Reader::open_with(connector, Some(id(A)), Span::secs(60)).unwrap();
+            Registry::from(reader).cursors().unwrap()
+        });
+        cluster.run_until("the late reply", |it| !it.lost.is_empty());
+        let delivered = cluster.roles(A).ledger().delivered();
+        cluster.run_without_user(list.user, Backlog::PATIENCE_MAX.get() * SERVERS_MAX as u64);
+
+        assert_eq!(cluster.join(&list).len(), 1);
+        hold!(cluster.roles(A).ledger().delivered() == delivered, "stuck", "the read has waited for another barrier");
+        Ok(())
+    });
+}
