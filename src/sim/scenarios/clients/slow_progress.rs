@@ -37,7 +37,7 @@ fn s360_an_outbox_is_sent_again_without_a_timeout() {
 }
 
 /// The client misses the late reply, and is then away for as long as its longest round of the servers takes. If it had to
-/// wait for a new barrier each time, it would never be answered while barriers take longer than its patience.
+/// wait for a new barrier each time, it would never be answered while barriers take longer than its timeout.
 #[test]
 fn s361_a_client_that_comes_back_late_needs_no_new_barrier() {
     needs_fix(Fix::KeepReadForWholeRound, "another barrier", Setup::of(&[AMPLE; 3]), |cluster| {
