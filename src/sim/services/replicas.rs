@@ -229,17 +229,17 @@ impl World {
         Ok(())
     }
 
-    /// Notes the calls at which its peers have raised, and which a replica that has stopped at a mark has not reached.
-    /// Those may fail, unless the shard has another healthy replica.
+    /// Notes the undecided calls at which the peers of a replica have raised, now that it has stopped at a mark. Those
+    /// may fail, unless the shard has another healthy replica.
     fn note_calls_without_peer(&self, index: usize) {
-        let Replica { shard, cursor, disk, .. } = &self.replicas[index];
-        let mut peers = self.replicas.iter().filter(|other| other.shard == *shard && other.cursor != *cursor);
-        if peers.any(|peer| peer.health == Health::Sound) {
+        let Replica { shard, cursor, .. } = &self.replicas[index];
+        let of_shard = || self.replicas.iter().filter(|replica| replica.shard == *shard);
+        if of_shard().any(|peer| peer.cursor != *cursor && peer.health == Health::Sound) {
             return;
         }
-        let is_reached = |call: CallId| disk.borrow().rows.iter().any(|row| row.call == call);
+        let is_decided = |call: CallId| of_shard().any(|it| it.disk.borrow().rows.iter().any(|row| row.call == call));
         let log = &mut *self.log.borrow_mut();
-        let missed = log.raised.iter().filter(|(raised_at, call)| raised_at == shard && !is_reached(*call));
+        let missed = log.raised.iter().filter(|(raised_at, call)| raised_at == shard && !is_decided(*call));
         log.raised_without_peer.extend(missed);
     }
 
