@@ -282,6 +282,8 @@ pub enum Fix {
     CheckKnownNumbers,
     /// A client whose answers all carry old numbers has its landmark checked before that counts as a silence.
     ProbeAmidRepeats,
+    /// Once one server has confirmed its landmark, the other replies to that probe do not make a client doubt it.
+    TrustFirstConfirmation,
     /// A server keeps a slow read of the registrations until the most patient client is back from the other servers.
     KeepReadForWholeRound,
     /// After a start, a quarter of retention is ordered before senders wait for archives that are loading.

@@ -1,6 +1,6 @@
 //! The latest order number that the client knows, and the probe for a fresh one. `machine::idempotency` says why.
 
-use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::history::Landmark;
 
 /// How long a number is used before a newer one is needed.
@@ -32,6 +32,10 @@ pub(super) struct LatestOrder {
     pub(super) landmark: Landmark,
     /// There was a silence, and no server has confirmed the landmark since.
     pub(super) is_doubted: bool,
+    /// The nonce of the probe whose reply has last confirmed the landmark.
+    pub(super) confirmed_by: Option<u64>,
+    /// The last answer to a request with a token of its own had an old number.
+    pub(super) is_repeating: bool,
     /// When the last request that was answered had been sent. Its answer may have waited in the socket for long.
     asked: LocalTime,
     /// An earlier landmark, after which the order may have paused. The next OPEN asks about it.
@@ -115,9 +119,11 @@ impl LatestOrder {
         self.is_doubted
     }
 
-    /// Whether the last number learnt is recent for less than half of [`FRESH`] from now.
-    pub(super) fn is_nearly_stale(&self, now: LocalTime) -> bool {
-        now.plus(Span::new(FRESH.get() / 2)) >= self.fresh_until
+    /// Whether the program is repeating old transactions, as from an outbox, and a silence is near. Their answers do not
+    /// end a silence, and after one each of them costs a timeout (`takes_answer`). A probe in time prevents that.
+    pub(super) fn needs_probe_amid_repeats(&self, now: LocalTime) -> bool {
+        mutate!(ProbeAmidRepeats => return false);
+        self.is_repeating && now.plus(Span::new(FRESH.get() / 2)) >= self.fresh_until
     }
 
     /// The server whose datagram is being read usually answers within this time.
@@ -135,6 +141,7 @@ impl LatestOrder {
         self.last = OrderNo::default();
         self.landmark = Landmark::NONE;
         self.unchecked = None;
+        self.confirmed_by = None;
         self.fresh_until = LocalTime::default();
     }
 

@@ -210,7 +210,7 @@ impl Machine {
             // A request with a retry token of its own may be from before a rollback or a restore.
             if has_token {
                 match self.judge_answer(slot, head.order, head.ts) {
-                    Judgement::Accept => self.probe_amid_repeats(now, head.order),
+                    Judgement::Accept => self.note_answer_with_token(now, head.order),
                     // The request stays in flight, and the servers will refuse its retry unless its place is safe.
                     Judgement::Doubtful => return,
                     // The request ends without a place. Its last refusal tells the program of the rollback.

@@ -13,6 +13,7 @@ use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 use super::Machine;
 use crate::retry_token::RetryToken;
 use crate::sans_io::in_flight::{Expiry, Queue};
+use crate::sans_io::latest_order::LatestOrder;
 use crate::sans_io::types::{Loss, RefusalDetails};
 
 impl Machine {
@@ -41,9 +42,9 @@ impl Machine {
         RetryToken::new(self.instance, since).knowing(self.latest.landmark)
     }
 
-    /// Handles the HISTORY that came with an OPENED of the client's instance.
+    /// Handles the HISTORY that came with an OPENED of the client's instance. `nonce` is that of the OPEN.
     #[cold]
-    pub(super) fn on_history(&mut self, history: &HistoryView<'_>) {
+    pub(super) fn on_history(&mut self, nonce: u64, history: &HistoryView<'_>) {
         self.ancestry = history.ancestry();
         let History { asked, newest, fit } = history.head;
         // The OPEN has asked about the client's current landmark, or about an earlier one that is still unchecked.
@@ -56,10 +57,15 @@ impl Machine {
         if (is_current || settles_earlier) && fit == Fit::Lost {
             self.on_rollback(asked);
         }
+        // All servers reply to a probe. The first confirmation moves the landmark on, so the other replies name an
+        // earlier one.
+        let was_confirmed = self.latest.confirmed_by == Some(nonce) && fit != Fit::Lost;
+        mutate!(TrustFirstConfirmation => let was_confirmed = false);
         // The server's newest landmark is safe to take if that server has the client's, or the client has none to lose.
         if (is_current && fit == Fit::Held) || self.latest.landmark == Landmark::NONE {
             self.latest.confirm(newest);
-        } else {
+            self.latest.confirmed_by = LatestOrder::is_probe(nonce).then_some(nonce);
+        } else if !was_confirmed {
             // The current landmark is unconfirmed, even if an earlier one is held. So the next requests name it.
             self.latest.is_doubted = true;
         }

@@ -8,7 +8,7 @@
 //! and sends no request until one replies. The local clock decides only when to probe.
 //! **Invariants.** A request's number never changes. Servers that do not support it are neither sent it nor waited for.
 
-use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet, mutate};
+use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
 
@@ -71,7 +71,9 @@ impl Machine {
         let must_rule_out_rollback = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
         // Requests wait for the reply to a probe, so a client that has not used tokens so far is spared the delay.
         let has_used_tokens = self.latest.is_enabled;
-        has_used_tokens && (must_rule_out_rollback || self.may_have_missed_encryption(now))
+        let is_needed =
+            must_rule_out_rollback || self.latest.needs_probe_amid_repeats(now) || self.may_have_missed_encryption(now);
+        has_used_tokens && is_needed
     }
 
     /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
@@ -79,11 +81,12 @@ impl Machine {
         now.since(self.latest.fresh_until) >= CLEAR_TTL && self.sessions.open() > 0 && !self.auth.channel.is_required()
     }
 
-    /// Probes the servers in time if `answered` is an old number, as a program gets when it sends its outbox again.
-    /// Such answers do not end a silence, and after a silence each of them costs a timeout (`takes_answer`).
-    pub(super) fn probe_amid_repeats(&mut self, now: LocalTime, answered: OrderNo) {
-        mutate!(ProbeAmidRepeats => return);
-        if answered < self.latest.last && self.latest.is_nearly_stale(now) {
+    /// Notes the number that a request with a token of its own has got.
+    pub(super) fn note_answer_with_token(&mut self, now: LocalTime, answered: OrderNo) {
+        self.latest.is_repeating = answered < self.latest.last;
+        // Other requests probe as they are submitted. A reply that nobody waits for could go stale in the socket.
+        let is_any_held = self.order.first_held.is_some();
+        if is_any_held && self.latest.needs_probe_amid_repeats(now) {
             self.start_probe(now);
         }
     }

@@ -396,7 +396,7 @@ impl Machine {
             if let Some(history) = history
                 && self.concerns(session, &ToClient::Opened(opened))
             {
-                self.on_history(&history);
+                self.on_history(opened.nonce, &history);
             }
             self.on_opened(now, &opened, of_session(session));
         } else if instance == Instance::NONE {

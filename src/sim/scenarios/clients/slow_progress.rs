@@ -8,32 +8,43 @@ use crate::check::{Broken, hold};
 use crate::cluster::MS;
 use crate::scenarios::archives::needs_fix;
 use crate::scenarios::testbed::users::{DATA, PARTICIPANT};
-use crate::scenarios::testbed::{AMPLE, SECOND, Setup, id};
+use crate::scenarios::testbed::{AMPLE, SECOND, Setup, Testbed, id};
 use crate::script::A;
 
-/// The repeats take about a third of a second, and no answer to them has a new number.
+/// Repeats old transactions one by one, while another sender moves the order on. That takes about a third of a second,
+/// and no answer has a new number.
+fn repeat_an_outbox(cluster: &mut Testbed) -> Result<(), Broken> {
+    let token = cluster.token();
+    let outbox = [(); 30].map(|()| cluster.new_tx());
+    for tx in outbox {
+        cluster.attempt(tx, DATA, Some(token)).result.unwrap();
+    }
+    let newest = cluster.new_tx();
+    for machine in &mut cluster.machines {
+        machine.distance_ns = 4 * MS;
+    }
+
+    let other = cluster.begin_send(30);
+    let retries = cluster.call(move |connector| {
+        let wait = Span::millis(100);
+        let options = Options { timeout: Span::secs(60), notice: (wait, wait), ..Options::default() };
+        let mut client = connector.connect(options).unwrap();
+        client.send(newest, &[PARTICIPANT], DATA).unwrap();
+        for (tx, order) in outbox.into_iter().zip(1..) {
+            assert_eq!(client.send_with(token, tx, &[PARTICIPANT], DATA).unwrap().order.get(), order);
+        }
+        client.counters().machine.retries
+    });
+    cluster.join(&other);
+    hold!(retries == 0, "stuck", "the repeats have taken {retries} retries");
+    Ok(())
+}
+
 #[test]
 fn s360_an_outbox_is_sent_again_without_a_timeout() {
-    needs_fix(Fix::ProbeAmidRepeats, "retries", Setup::of(&[AMPLE]), |cluster| {
-        let token = cluster.token();
-        let outbox = [(); 30].map(|()| cluster.new_tx());
-        for tx in outbox {
-            cluster.attempt(tx, DATA, Some(token)).result.unwrap();
-        }
-        let newest = cluster.new_tx();
-        cluster.machines[A].distance_ns = 5 * MS;
-
-        let retries = cluster.call(move |connector| {
-            let mut client = connector.connect(Options { timeout: Span::secs(60), ..Options::default() }).unwrap();
-            client.send(newest, &[PARTICIPANT], DATA).unwrap();
-            for (tx, order) in outbox.into_iter().zip(1..) {
-                assert_eq!(client.send_with(token, tx, &[PARTICIPANT], DATA).unwrap().order.get(), order);
-            }
-            client.counters().machine.retries
-        });
-        hold!(retries == 0, "stuck", "the repeats have taken {retries} retries");
-        Ok(())
-    });
+    for fix in [Fix::ProbeAmidRepeats, Fix::TrustFirstConfirmation] {
+        needs_fix(fix, "retries", Setup::of(&[AMPLE; 3]), repeat_an_outbox);
+    }
 }
 
 /// The client misses the late reply, and is then away for as long as its longest round of the servers takes. If it had to
