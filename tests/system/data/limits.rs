@@ -99,7 +99,7 @@ fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it_with_
         let kib: u64 = sizes.split("VmSize:").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();
         limit_address_space(&cluster, 3, &((kib << 10) + 32 * MIB).to_string());
         registry_at(&cluster, Some(1)).add(ID, Some(64 * MIB)).unwrap();
-        cluster.wait_log(3, "need 64 MiB more memory");
+        cluster.wait_log(3, "needs 64 MiB more memory");
         let says = || text(&status(&cluster, &[], false).stdout).contains("server 3 is not serving clients");
         wait_until("the status to say it", says);
         send(&mut connect(&cluster, "billing"), 1, 1, 100).unwrap();

@@ -71,7 +71,7 @@ fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data_wit
         cluster.spawn_all_by(|_| release());
         wait_until("a place", || order(&cluster, &["--tx", TX, "--data", ""], b"").is_success());
         for len in [1, 1_024] {
-            order(&cluster, &["--data", &"x".repeat(len)], b"").expect(1, "upgrade all servers");
+            order(&cluster, &["--data", &"x".repeat(len)], b"").expect(1, "Upgrade all servers");
         }
         order(&cluster, &[], b"").expect(0, "number      2\n");
     });

@@ -364,7 +364,7 @@ fn load_names_what_older_servers_lack_with_past_release() {
         cluster.spawn_by(program(), 1, &[]);
         cluster.wait_log(1, "ready: instance");
         let Run { status, said, .. } = run(load(&cluster), &format!("{BRIEF} {PATIENT} {flags}"));
-        assert!(status == Some(1) && said.contains(&format!("a release without {lacking}; upgrade")), "{said}");
+        assert!(status == Some(1) && said.contains(&format!("too old to support {lacking}; upgrade")), "{said}");
     };
     each_between(FIRST, THIRD, |program| {
         check(program, "--workload subscribers", "subscriptions");
