@@ -110,6 +110,8 @@ pub struct Recorder {
     newest: Option<(Instance, End)>,
     /// That of the next file. It never falls, so that short and long data in turn do not close file after file.
     format: Format,
+    /// The newest format in which a file has been closed.
+    closed_format: Format,
     file_size: u64,
     random: fastrand::Rng,
 }
@@ -141,6 +143,7 @@ impl Recorder {
             held: Numbers::default(),
             newest,
             format: Format::default(),
+            closed_format: Format::default(),
             file_size,
             random: fastrand::Rng::with_seed(seed),
         };
@@ -240,6 +243,10 @@ impl Recorder {
             index = records.partition_point(|record| record.span.start < next.span.start + taken);
         }
         self.sync(lane)?;
+        // R-FORMAT: release 0.1.2 does not look at the header of an open file.
+        if self.format > self.closed_format {
+            self.close(lane)?;
+        }
 
         self.held.insert(first.order..=last.order);
         if self.newest.is_none_or(|(_, end)| end.mark.order < last.order) {
@@ -273,7 +280,9 @@ impl Recorder {
     /// Closes a lane's file, if it has one.
     pub fn close(&mut self, lane: Lane) -> io::Result<()> {
         let Some(writer) = self.writers[lane as usize].take() else { return Ok(()) };
+        let format = writer.format;
         let (name, bytes) = writer.close(&mut self.files)?;
+        self.closed_format = self.closed_format.max(format);
         self.store(Stored::new(name, bytes, (name.first..=name.last).into()));
         Ok(())
     }

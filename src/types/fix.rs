@@ -234,6 +234,8 @@ pub enum Fix {
     CountBytesAsProgress,
     /// A long transaction goes only into a file of format 2.
     WriteLongInFormat2,
+    /// An archive closes its first file of format 2 at once.
+    CloseFirstFileOfFormat,
     /// An archive reads a record again if it is longer than a short transaction can be.
     ReadRestOfLongRecord,
     /// An archive compares its files with the ledger.

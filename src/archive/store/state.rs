@@ -159,6 +159,8 @@ pub(super) struct History {
     pub(super) is_listed: bool,
     /// The format of new files: the newest that this history has needed (R-FORMAT).
     pub(super) format: Format,
+    /// The newest format in which a head has been closed.
+    pub(super) closed_format: Format,
     /// The length of the longest record that was to begin a file.
     pub(super) longest_first_record: u64,
     pub(super) in_use: FilesInUse,

@@ -62,8 +62,8 @@ impl<F: Files> Store<F> {
             let bytes_taken = self.append_to_file(source, &mut batch.bytes_mut()[offered])?;
             let first_unwritten_byte = record.span.start + bytes_taken;
             next = records.partition_point(|other| other.span.start < first_unwritten_byte);
-            if next < past_range {
-                // The file is full or of too old a format, or the next number does not follow its last.
+            // A file that has not taken all is full or of too old a format, or the next number does not follow.
+            if next < past_range || (source == Source::Feed && self.head_begins_format()) {
                 self.close_file(source)?;
                 if source == Source::Peer && self.history.fetch.is_none() {
                     // The file was given up, and the fetch with it.
@@ -75,6 +75,12 @@ impl<F: Files> Store<F> {
             self.output(source).origin.before = Some(batch.mark(last));
         }
         Ok(Written::All)
+    }
+
+    /// R-FORMAT: such a head is closed at once, because release 0.1.2 does not look at the header of an open file.
+    fn head_begins_format(&self) -> bool {
+        mutate!(CloseFirstFileOfFormat => return false);
+        self.head().is_some_and(|head| head.writer.format > self.history.closed_format)
     }
 
     /// Returns how many bytes the open file has taken.
@@ -194,6 +200,7 @@ impl<F: Files> Store<F> {
         let Some(OpenFile { writer, first_ts, .. }) = self.output(source).file.take() else { return Ok(()) };
         let open_name = writer.name;
         let open_size = u64::from(writer.len);
+        let format = writer.format;
         let closed = writer.close(&mut self.files);
         // The feed's file is in use while it is open, so it is kept if this fails. Others enter use only when closed.
         if closed.is_err() && source != Source::Feed {
@@ -207,6 +214,7 @@ impl<F: Files> Store<F> {
         self.space.note_stored(if source == Source::Spare { 0 } else { size });
         let file = FileInUse::closed(name, size, first_ts);
         if source == Source::Feed {
+            self.history.closed_format = format;
             self.history.in_use.remove(&open_name);
             self.history.in_use.insert(file);
             return Ok(());

@@ -4,6 +4,7 @@ use ordain_wire::transaction::LONG_TRANSACTION_MAX;
 
 use super::*;
 use crate::format::{self, Format, HEADER_LEN, RECORD_MAX, SHORT_RECORD_MAX};
+use crate::recorder::{Lane, Recorder};
 use crate::segment::Segment;
 
 fn with_len(order: u64, len: usize) -> Vec<u8> {
@@ -123,6 +124,17 @@ fn no_record_of_format_2_has_the_checksum_of_format_1() {
         let record = &bytes_of(&files, name)[HEADER_LEN as usize..][..4 + kept(1).len()];
         assert_eq!(format::unseal(name.salt, HEADER_LEN, record).is_some(), passes);
     }
+}
+
+/// Release 0.1.2 notices a format that it does not know only in a closed file.
+#[test]
+fn a_standby_closes_only_its_first_file_of_format_2_at_once() {
+    let mut recorder = Recorder::open(Box::new(Memory::default()), u64::MAX, 1).unwrap();
+    for (order, len) in (1..).zip([10, DATA_MAX + 1, DATA_MAX + 1, 10]) {
+        recorder.write(Lane::Newest, Instance::new(1), None, &with_len(order, len)).unwrap();
+    }
+    let found = Vec::from_iter(recorder.names().map(|name| (name.first, name.kind)));
+    assert_eq!(found, [(1, Kind::Closed), (2, Kind::Closed), (3, Kind::Open)]);
 }
 
 /// Written by the first release with long data.

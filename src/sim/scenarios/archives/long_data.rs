@@ -1,7 +1,7 @@
 //! Long transactions in the archives, and in the replay of a restore.
 use std::cell::Cell;
 
-use ordain_archive::Files as _;
+use ordain_archive::{Files as _, Kind};
 use ordain_client::{OrderError, SendError};
 use ordain_protocol::ledger::{DataLimits, Ledger, Limits};
 use ordain_protocol::restore::{LedgerLoader, RecoveredState, Roster, Successor};
@@ -57,9 +57,28 @@ fn a_long_transaction_begins_a_file_of_format_2() {
         assert_eq!(formats(cluster, A), [(1, 1)]);
 
         send_long(cluster, DATA_MAX + 1);
+        cluster.run(SECOND);
         cluster.send(2);
         let found = formats(cluster, A);
-        hold!(found == [(1, 1), (4, 2)], "R-FORMAT", "the files have the first numbers and formats {found:?}");
+        hold!(found == [(1, 1), (4, 2), (5, 2)], "R-FORMAT", "the files have the first numbers and formats {found:?}");
+        Ok(())
+    });
+}
+
+/// Release 0.1.2 notices a format that it does not know only in a closed file.
+#[test]
+fn only_the_first_file_of_format_2_is_closed_at_once() {
+    needs_fix(Fix::CloseFirstFileOfFormat, "kinds", Setup::of(&[LARGE]), |cluster| {
+        cluster.send(2);
+        for _ in 0..3 {
+            send_long(cluster, DATA_MAX + 1);
+            cluster.run(SECOND);
+        }
+
+        let names = cluster.machines[A].disk.files.clone().list().unwrap();
+        let found = Vec::from_iter(names.iter().map(|name| (name.first, name.kind)));
+        let expected = [(1, Kind::Closed), (3, Kind::Closed), (4, Kind::Open)];
+        hold!(found == expected, "R-FORMAT", "the files have the first numbers and kinds {found:?}");
         Ok(())
     });
 }
