@@ -60,7 +60,13 @@ impl DataLimits {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         let for_long_data = if holds_long_data(self.retain_data) { Joins::BYTES + LONG_TRANSACTION_MAX } else { 0 };
-        ring::bytes(self.retain_data) + backlog::bytes(self.backlog) + Cursors::BYTES + for_long_data
+        self.bytes_for_short_data() + for_long_data
+    }
+
+    /// The part of [`Self::bytes`] that can be in use while no transaction has long data.
+    #[must_use]
+    pub const fn bytes_for_short_data(&self) -> usize {
+        ring::bytes(self.retain_data) + backlog::bytes(self.backlog) + Cursors::BYTES
     }
 
     /// Bytes that a server in a cluster of this size allocates for them. A spare ledger receives snapshots.

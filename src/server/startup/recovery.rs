@@ -404,7 +404,7 @@ impl<'a> Recovery<'a> {
             warn("journal_unreserved", self.unreserved(&format!("{name} is a copy-on-write file system")));
         }
         let with_data = |data: usize| Space::new(self.plan.journal().size, (settings.limits.bytes() + data) as u64);
-        let whole = with_data(self.plan.data_limits().bytes());
+        let whole = with_data(self.plan.checkpoint_data_bytes());
         let shortfall = whole.missing(found.allocated_bytes).saturating_sub(free_bytes(&self.dir).unwrap_or(u64::MAX));
         if shortfall == 0 || found.checkpoint.is_none() {
             return whole;

@@ -21,7 +21,7 @@ use ordain_protocol::replica::{Event, Insurance, Redundancy, Replica, Settings};
 use ordain_protocol::slow_servers::Policy;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{SERVERS_MAX, ServerId, Span};
+use ordain_types::{DATA_MAX, SERVERS_MAX, ServerId, Span};
 use ordain_wire::client::Refused;
 use ordain_wire::frame::IdShare;
 use ordain_wire::peer::Terms;
@@ -114,6 +114,13 @@ impl<'a> Plan<'a> {
 
     pub(super) fn data_limits(&self) -> DataLimits {
         self.config.data_limits()
+    }
+
+    /// The most that payloads add to a checkpoint. Long data needs no disk space until the operator allows it.
+    pub(super) fn checkpoint_data_bytes(&self) -> usize {
+        let limits = self.data_limits();
+        let allows_long_data = self.config.settings().write.data_max > DATA_MAX;
+        if allows_long_data { limits.bytes() } else { limits.bytes_for_short_data() }
     }
 
     pub(super) fn slow_policy(&self) -> Policy {
