@@ -328,7 +328,7 @@ fn is_own(server: &Report, own: Option<Instance>) -> bool {
 /// Why a server gets no stop request.
 fn why_not_asked_to_stop(id: u8, server: &Report, address: &SocketAddr) -> String {
     if let Some(send) = server.refused_here {
-        return format!("server {id} is unreachable. This host {send}");
+        return format!("server {id} is unreachable, because this host {send}");
     }
     match server.stranger.as_ref().or(server.instance.as_ref()) {
         Some(other) => format!("server {id} ({address}) belongs to instance {other}, and was left running"),

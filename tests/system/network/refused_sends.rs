@@ -147,9 +147,8 @@ fn stop_names_the_firewall_of_its_own_host() {
         for (matching, id) in [("udp dport > 0", 1), ("ip daddr 10.8.3.2", 3), ("udp length < 300", 1)] {
             router(&firewall(matching));
             let address = lan.cluster.client_address(id);
-            // The command words this refusal itself, but the client library warns of a refused request to stop.
-            let link = if matching.contains("length") { ", because this" } else { ". This" };
-            let refusal = format!("server {id} is unreachable{link} host refuses to send datagrams to {address}");
+            let refusal =
+                format!("server {id} is unreachable, because this host refuses to send datagrams to {address}");
             // If a server is late with its status, that is named first.
             wait_until(&refusal, || {
                 let printed = printed_elsewhere(&lan, "stop --all");
