@@ -19,6 +19,8 @@ use crate::support::{TIMEOUT, UNLIMITED, tx_id, wait_until};
 const SMALL: &str = "engine.socket_buffer=64KiB";
 const PARTICIPANT: NodeId = NodeId::new(7);
 const BURST: usize = 64;
+/// The servers keep twice as many of these transactions, so a subscriber that has missed them all can still catch up.
+const RETAINED: u64 = 3_000;
 
 struct Sender {
     client: Client,
@@ -154,7 +156,9 @@ fn clients_are_answered(settings: &[&str]) {
         }
         lan.sh(1, "ip neigh flush dev eth0");
         wait_until("more than a spare socket holds to be sent", || {
-            sender.burst();
+            if sender.submitted < RETAINED {
+                sender.burst();
+            }
             for subscriber in &mut subscribers {
                 subscriber.next_batch(BURST, Span::default()).unwrap();
             }
