@@ -284,6 +284,8 @@ pub enum Fix {
     CheckKnownNumbers,
     /// A client whose answers all carry old numbers has its landmark checked before that counts as a silence.
     ProbeAmidRepeats,
+    /// It does so too while it holds requests back, to send them in order.
+    ProbeForHeldRepeats,
     /// Once one server has confirmed its landmark, the other replies to that probe do not make a client doubt it.
     TrustFirstConfirmation,
     /// A server keeps a slow read of the registrations until the most patient client is back from the other servers.

@@ -1,5 +1,8 @@
 //! Clients whose own waiting must not be the reason for their next wait (S360, S361).
-use ordain_client::{Options, Reader, Registry};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use ordain_client::{Ask, Options, Reader, Registry};
 use ordain_types::{Fix, SERVERS_MAX, Span};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::backlog::Backlog;
@@ -45,6 +48,47 @@ fn s360_an_outbox_is_sent_again_without_a_timeout() {
     for fix in [Fix::ProbeAmidRepeats, Fix::TrustFirstConfirmation] {
         needs_fix(fix, "retries", Setup::of(&[AMPLE; 3]), repeat_an_outbox);
     }
+}
+
+/// The first attempt is lost, so the client holds all but the oldest request, and lets them go in several rounds. The
+/// program has submitted them all by then, so no submission can begin a probe.
+#[test]
+fn s360_a_client_also_probes_for_the_repeats_that_it_holds() {
+    needs_fix(Fix::ProbeForHeldRepeats, "has taken", Setup::of(&[AMPLE; 3]), |cluster| {
+        let token = cluster.token();
+        let outbox = [(); 16].map(|()| cluster.new_tx());
+        for tx in outbox {
+            cluster.attempt(tx, DATA, Some(token)).result.unwrap();
+        }
+        let newest = cluster.new_tx();
+        for machine in &mut cluster.machines {
+            machine.distance_ns = 8 * MS;
+        }
+        let oldest = outbox[0].bytes();
+        let is_first = Cell::new(true);
+        cluster.lose(move |datagram| datagram.body().windows(oldest.len()).any(|it| it == oldest) && is_first.take());
+
+        let other = cluster.begin_send(30);
+        let retries = cluster.call(move |connector| {
+            let wait = Span::millis(200);
+            let options = Options { timeout: Span::secs(60), notice: (wait, wait), ..Options::default() };
+            let mut client = connector.clone().in_order().connect(options).unwrap();
+            client.send(newest, &[PARTICIPANT], DATA).unwrap();
+            for tx in outbox {
+                let ask = Ask { tx, participants: &[PARTICIPANT], depth: 0, user: 0 };
+                client.try_send_with(token, &ask, DATA).unwrap();
+            }
+            let sent = client.drain(Span::secs(60));
+            let orders = BTreeSet::from_iter(sent.into_iter().map(|sent| sent.result.unwrap().order.get()));
+            assert!(orders.into_iter().eq(1..=16));
+            client.counters().machine.retries
+        });
+        cluster.join(&other);
+        assert_eq!(cluster.lost.len(), 1);
+        // The loss costs each request one retry. It is also a silence, which costs some of them another.
+        hold!(retries <= 16 + 9, "stuck", "the outbox has taken {retries} retries");
+        Ok(())
+    });
 }
 
 /// The client misses the late reply, and is then away for as long as its longest round of the servers takes. If it had to
