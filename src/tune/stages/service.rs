@@ -48,8 +48,8 @@ impl Checker<'_> {
             options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
-            let why = "the server has to share its cores with other work, because the profile reserves a hyperthread \
-                on every core, leaving no core for the system; reserve fewer processors";
+            let why = "the server has to share its cores with other work. The profile reserves a hyperthread on \
+                every core, so no core is left for the system. Reserve fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();

@@ -210,7 +210,7 @@ pub enum WorkloadError {
         grants: String,
     },
     /// The servers lack this feature.
-    #[error("some servers are too old to support {0}; upgrade all servers, or run the load test without a workload")]
+    #[error("some servers are too old to support {0}; upgrade all servers, or run a load test that does not use {0}")]
     Unsupported(&'static str),
     /// No replica of the user's service listens.
     #[error(

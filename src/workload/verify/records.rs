@@ -119,7 +119,11 @@ fn compare(
         let line = index.order[found];
         if lines.entry(line).tx != tx {
             checker.violation(Kind::NumberTwice, &[line], || {
-                format!("{}: order number {order} is transaction {tx} here, but another one in the trace", location())
+                format!(
+                    "{}: this record gives order number {order} to transaction {tx}, but the trace gives that number \
+                     to a different transaction",
+                    location()
+                )
             });
             return;
         }
@@ -132,7 +136,11 @@ fn compare(
         let answered = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
         if lines.entry(line).order != order {
             checker.violation(Kind::TxTwice, &[line], || {
-                format!("{}: transaction {tx} has order number {order} here, but another in the trace", location())
+                format!(
+                    "{}: this record gives transaction {tx} order number {order}, but the trace gives it a different \
+                     order number",
+                    location()
+                )
             });
         } else if !answered.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
             checker.violation(Kind::AnswerDiffers, &[line], || {

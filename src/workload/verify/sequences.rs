@@ -183,13 +183,13 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             let what = || {
                 let why = if missing > gaps {
                     format!(
-                        "Each skipped transaction needs an order number, but the traces leave only {gaps} unused in \
-                         this range"
+                        "The traces are missing only {gaps} of the order numbers between these two transactions, too \
+                         few to account for the skipped sequence numbers"
                     )
                 } else {
                     format!(
-                        "This participant has skipped {missing_total} in total so far, but unanswered requests can \
-                         explain only {unanswered}"
+                        "So far, the traces are missing {missing_total} of this participant's sequence numbers, but \
+                         unanswered requests can explain only {unanswered}"
                     )
                 };
                 format!(
@@ -321,7 +321,7 @@ fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, s
     checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
         let own = placed.map_or(String::new(), |at| {
-            format!(". In the traces, the first of these transactions has order number {}", lines.entry(at).order)
+            format!(". In the traces, transaction {} has order number {}", said.tx, lines.entry(at).order)
         });
         format!(
             "participant {id} at sequence number {seq}: the history lists transaction {} at order number {}, but the \
