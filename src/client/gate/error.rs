@@ -97,8 +97,8 @@ impl fmt::Display for GateError {
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
-                "participant {me}: two reports disagree about position {seq}. The first has transaction {} (order \
-                 number {}), and the second has transaction {} (order number {})",
+                "participant {me}: the gate received conflicting data for position {seq}: first transaction {} \
+                 (order number {}), and then transaction {} (order number {})",
                 held.tx, held.order, told.tx, told.order
             ),
             Self::TwoPlaces { me, tx, held, told } => {
@@ -125,7 +125,7 @@ impl fmt::Display for GateError {
                 f,
                 "participant {me}: the servers no longer have the transaction at position {needed}, which the \
                  participant needs next. The oldest available position is {from}. Restore the participant from a newer \
-                 copy"
+                 copy of its database"
             ),
         }
     }

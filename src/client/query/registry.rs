@@ -121,8 +121,8 @@ impl fmt::Display for RegistryError {
             }
             Self::NoMemory { most } => write!(
                 f,
-                "only {most} bytes of ledger.backlog are left for this quota: ask for less, lower another participant's \
-                 quota, or raise ledger.backlog on all servers"
+                "only {most} bytes of ledger.backlog are left (that setting limits the sum of all quotas). Ask for a \
+                 smaller quota, lower another participant's quota, or raise ledger.backlog on all servers"
             ),
             Self::QuotaTooSmall { least } if *least > QUOTA_MIN as u64 => write!(
                 f,
@@ -368,7 +368,7 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "this request adds an unnamed cursor as well, because you gave no cursor name. Unless \
+        let advice_if_unnamed = "you gave no cursor name, so this request adds an unnamed cursor beside them. Unless \
                                  a program acknowledges transactions for the unnamed cursor too, the backlog will \
                                  fill up";
         let shown = self.show(id, advice_if_unnamed)?;
@@ -393,7 +393,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::ack`].
     pub fn ack_cursor(&mut self, id: CursorId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
-        let shown = self.show(id, "say which cursor this acknowledgement is for")?;
+        let shown = self.show(id, "pass the name of the cursor that this acknowledgement is for")?;
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 

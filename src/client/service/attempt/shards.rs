@@ -193,8 +193,8 @@ impl Turn<'_> {
         let caveat = if self.batch.progress.notes.partners.contains(&shard) {
             ""
         } else {
-            ". Check that participant's `together` setting, because it has never committed a call together with this \
-             shard. If the setting is missing, the participant may have applied calls that this shard rejected"
+            ". That participant has never committed a call together with this shard, so check its `together` \
+             setting. If the setting is missing, the participant may have applied calls that this shard rejected"
         };
         self.settings.warn(format_args!(
             "participant {shard} has not voted on transaction {}. This replica has stopped waiting, because a shard \
