@@ -151,7 +151,7 @@ impl PeerResolver {
     fn on_unresolved(&mut self, index: usize, cause: &impl std::fmt::Display, stats: &mut StatsFile) {
         let text = format!(
             "server {}: its name {} does not resolve on this host ({cause}). This server keeps running, and will retry \
-             the lookup until it hears from that server",
+             the lookup until it hears from the server with that name",
             index + 1,
             self.names.host(index)
         );
@@ -177,10 +177,10 @@ impl PeerResolver {
 fn log_if_unnamed(names: &Resolver, index: usize, heard: SocketAddr) {
     if !names.known(index).contains(&heard) {
         info!(
-            "server {}: its configured host {} resolves to {} here, but that server's packets come from {}. If clients \
-             cannot reach that server, make the name resolve to the same addresses on all hosts",
-            index + 1,
+            "this host resolves {} (server {}) to {}, but that server's packets come from {}. If clients cannot reach \
+             that server, make the name resolve to the same addresses on all hosts",
             names.host(index),
+            index + 1,
             listed(names.known(index)),
             heard.ip()
         );

@@ -37,8 +37,8 @@ pub(crate) fn read(before: &Config) -> Result<Config, String> {
             let key = new.key;
             let default = new.value;
             return Err(format!(
-                "{path}: the file no longer sets {key}; copy the newest file here, or set {key} to `{default}` \
-                 explicitly"
+                "{path}: the file no longer sets {key}, so it may be out of date or truncated. Copy the newest file \
+                 here. If you meant to return to the default, set {key} to `{default}` explicitly"
             ));
         }
     }

@@ -123,8 +123,8 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let what = objection.what();
     let fix = objection.fix();
     let outlook = match plan.config.servers().len() {
-        1 => "The server will not begin numbering transactions from 1",
-        _ => "The server can join a running cluster, but will not begin numbering transactions from 1",
+        1 => "The server will not start a new order, because that could reuse order numbers",
+        _ => "The server can join a running cluster, but will not form a new one, which could reuse order numbers",
     };
     format!("{}: this server found {what}. {outlook}. What to do: {fix}", dir.display())
 }

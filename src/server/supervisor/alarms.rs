@@ -177,7 +177,7 @@ impl Alarms {
                 let journal = if metrics.order.journal_state.get() == 0 {
                     ""
                 } else {
-                    ", but it can stall if the journal is on the same disk"
+                    ", but ordering can stall if the journal is on the same disk"
                 };
                 let text = format!(
                     "the disk that holds state_dir is not completing writes, so the stats file is out of date. \

@@ -288,7 +288,7 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "it either held up a transaction or could not hear its peers"
+            "a transaction was waiting for it, or it could not hear its peers"
         };
         format!(" (for {} us, {what}; the failure timeout is {} us)", us(waited), us(bound))
     })
@@ -560,10 +560,10 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
         "server {server} refuses to form a new cluster with this server, because server {server} belongs to \
-         instance {instance}. If you have just restored the cluster, run `ordain install-successor` with the same file \
-         on every server: a server was missed, or the files came from different restores. If instance {instance} is \
-         lost and you want to start over, stop server {server}, run `ordain new-instance --config FILE --id {server} \
-         --yes {instance}`, and start that server again"
+         instance {instance}. If you have just restored the cluster, either a server was skipped or the servers were \
+         given files from different restores. In that case, run `ordain install-successor` with the same file on every \
+         server. If instance {instance} is lost and you want to start over, stop server {server}, run `ordain \
+         new-instance --config FILE --id {server} --yes {instance}`, and start that server again"
     )
 }
 
