@@ -94,7 +94,7 @@ impl Slots {
                 format!("{held} calls are waiting for participant {service}, whose replicas may be slow or down")
             }
             (Verdict::ShareFull, Share::CallsOfAll(_)) => {
-                format!("{held} calls are waiting for the same group of participants; a member may be slow or down")
+                format!("{held} calls are waiting for the same group of participants, one of which may be slow or down")
             }
             (Verdict::ShareFull, Share::Reads) => format!("{held} reads are in flight"),
             (Verdict::ShareFull, Share::FreshReads) => format!("{held} fresh reads are in flight"),

@@ -74,7 +74,8 @@ const COMPRESSED: [(&[u8], &str); 3] = [
     (b"\x28\xb5\x2f\xfd", "compressed with zstd, but only gzip is supported: unpack it with `unzstd`"),
     (b"BZh", "compressed with bzip2, but only gzip is supported: unpack it with `bunzip2`"),
 ];
-const ERROR_CELL: &str = "a spreadsheet has put an error in place of a number: copy the log again, or delete this line";
+const ERROR_CELL: &str = "found an error value (such as #REF!) in place of a number, probably because the log was \
+    saved from a spreadsheet; copy the original log again, or delete this line";
 const LOSSES: &str = "the count of lost requests is damaged: copy the log again, or delete this line";
 const WIDE: &str = "the file is in UTF-16, which some Windows programs write: save it as UTF-8";
 
@@ -702,7 +703,7 @@ mod tests {
             ("what\n".to_owned(), "x:1: this line is not in HdrHistogram"),
             (format!("#x\n\n0.0,1.0,1.0,!!!\n{row}"), "x:3: the histogram is damaged"),
             (format!("#x\n0.0,1.0\n{row}\n"), "x:2: this line is not in HdrHistogram"),
-            (format!("#x\n#REF!{}\n{row}\n", &row[5..]), "x:2: a spreadsheet"),
+            (format!("#x\n#REF!{}\n{row}\n", &row[5..]), "x:2: found an error value"),
             ("{\"session\":\"6cd9\"}".to_owned(), "x:1: this line is not in HdrHistogram"),
         ] {
             let error = read(text.as_bytes()).unwrap_err();

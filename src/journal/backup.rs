@@ -105,7 +105,8 @@ impl<W: Write> Writer<W> {
         let block = header.encode();
         if block.len() > BLOCK_MAX {
             return Err(io::Error::other(
-                "too many revoked keys to list in this file; if you gave several backups, leave out the oldest one",
+                "the list of revoked keys is too long for a backup file's header; if you gave several backups as \
+                 sources, leave out the oldest one to shorten the list",
             ));
         }
         to.write_all(&MAGIC)?;

@@ -61,8 +61,9 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. Deleting the file \
-         also lets the server start, but do that only if you are sure that the journal is not an old copy",
+        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If you cannot make \
+         the file readable, delete it to let the server start, but only if you are sure that the journal is not an \
+         old copy",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
@@ -83,8 +84,9 @@ pub enum JournalError {
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
-        "the state in {} cannot be loaded, because this server needs another {} MiB of memory. The state was saved \
-         when the configured limits were higher. Free some memory, and try again",
+        "the state in {} cannot be loaded, because this server needs another {} MiB of memory. The state needs more \
+         memory than the configured limits reserve, because it was saved under higher limits. Free some memory, and \
+         try again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },
@@ -117,7 +119,7 @@ fn fix(cause: &io::Error) -> &'static str {
         }
         io::ErrorKind::FileTooLarge => "raise the file size limit with `ulimit -f` (under systemd, with LimitFSIZE=)",
         io::ErrorKind::NotADirectory => "the path must be a directory, and must not contain symbolic links",
-        io::ErrorKind::NotFound => "if a cleanup job deletes old files on this host, exclude journal.dir from that job",
+        io::ErrorKind::NotFound => "a cleanup job may have deleted files; if so, exclude journal.dir from that job",
         _ => "check the disk and the kernel's log",
     }
 }

@@ -21,7 +21,8 @@ fn explain(sysctl: &str, status: &str) -> &'static str {
         }
         _ if is_filtered => {
             "a seccomp filter is active; allow io_uring_setup, io_uring_enter and io_uring_register in the \
-             container's profile (Docker's default does not) or in the unit's SystemCallFilter="
+             container's seccomp profile (Docker's default profile blocks them) or in the systemd unit's \
+             SystemCallFilter="
         }
         _ => {
             "the reason is unknown. Check that the kernel was built with CONFIG_IO_URING, and that `sysctl \

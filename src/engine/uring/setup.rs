@@ -210,7 +210,7 @@ pub enum UringError {
     #[error("io_uring is forbidden here: {}", super::forbidden::why())]
     Forbidden,
     /// The kernel is too old.
-    #[error("this kernel's io_uring does not support multishot receive: Linux 6.0 or later is needed, but this is {0}")]
+    #[error("this host runs Linux {0}, but io_uring's multishot receive needs Linux 6.0 or later")]
     TooOld(String),
     /// Too many descriptors.
     #[error("io_uring: too many open files; raise `ulimit -n` or LimitNOFILE=")]

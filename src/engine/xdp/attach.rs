@@ -62,7 +62,7 @@ impl Device {
         };
         let no_route = || {
             XdpError::new(
-                "cannot tell which network device to use, because there is no route to a server",
+                "cannot tell which network device to use, because this host has no route to a server",
                 USE_IO_URING,
             )
         };
