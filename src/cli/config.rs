@@ -158,7 +158,7 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
     let running = preflight::running_here(config);
     if let Some(id) = (running - listed).into_iter().next() {
         return Err(Error::usage(format!(
-            "{path}: server {id} runs on this host, but is not listed in the file. Undo your change to the list of \
+            "{path}: server {id} runs on this host, but is not listed in the file. Add server {id} back to the list of \
              servers. To resize the cluster, use `ordain restore --lossless` instead"
         )));
     }

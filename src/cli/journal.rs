@@ -152,7 +152,7 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
     if json {
         out::line(serde_json::to_string(&report).expect("numbers and strings"))?;
     } else if report.files == 0 {
-        let missing = if dir.exists() { "" } else { ": that path does not exist" };
+        let missing = if dir.exists() { "" } else { " (that path does not exist)" };
         return Err(Error::no(format!(
             "there is no journal or archive in {}{missing}. Specify a server's journal.dir, archive.dir or state \
              directory. With journal.on = false, there is nothing to check until the server has stopped cleanly",

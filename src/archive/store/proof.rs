@@ -137,9 +137,9 @@ impl<F: Files> Store<F> {
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
                 "the copied files with order numbers {newly_marked} are being ignored, because their transactions may \
-                 have been rolled back. Copy the later archive files too, so that the server can check for a \
-                 rollback. Each ignored file is marked by an empty *.unproven file. If you are sure that the \
-                 transactions were not rolled back, you can delete those markers instead"
+                 have been rolled back. Copy the later archive files too, so that the server can check for a rollback. \
+                 If you are sure that there was no rollback, you can instead delete the empty *.unproven file that \
+                 marks each ignored file"
             ));
         }
         for (name, marker) in obsolete {

@@ -269,9 +269,9 @@ impl<F: Files> Store<F> {
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
             "reads of participant {participant}'s older transactions are being redirected to other servers, because \
-             this server's archive has a gap after order number {}. The participant may have expired during the gap \
-             and started again at sequence number 1, so its older sequence numbers are ambiguous. If every server has \
-             this gap, read by order number instead",
+             this server's archive has a gap after order number {}. The participant's sequence may have expired during \
+             the gap and restarted at 1, so this server cannot tell which transaction an older sequence number refers \
+             to. If every server has this gap, read by order number instead",
             file.last
         ));
     }

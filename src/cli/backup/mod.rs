@@ -162,7 +162,8 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
             "ordain: warning: the backup may be missing some key revocations, so a restored cluster might accept a \
-             revoked key. Only the revocations in the key file are included, because of this error: {problem}"
+             revoked key. The backup includes only the revocations in the key file, because the others could not be \
+             read: {problem}"
         ));
         Revoked::of_keys(&site.ring)
     });

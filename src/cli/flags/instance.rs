@@ -43,10 +43,10 @@ pub(crate) fn differs(given: Instance, running: Instance) -> Error {
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "server {server} reports instance {named}, but most of this cluster's servers report a different id. Either \
-         its address leads to another cluster, or it missed an `ordain restore`. Check the address first. For a wrong \
-         address, stop nothing: correct the address, and give the other cluster its own key. For a missed restore, \
-         stop server {server} and run `ordain install-successor` on its host"
+        "server {server} reports instance {named}, but most of this cluster's servers report a different id. First \
+         check whether the address of server {server} leads to another cluster. If so, stop nothing: correct the \
+         address, and give that cluster its own key. If the address is right, the server missed an `ordain restore`, \
+         so stop server {server} and run `ordain install-successor` on its host"
     )
 }
 

@@ -154,8 +154,8 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     }
     if source.assumed_base.is_some() {
         note(
-            "no header gives the start time of the first rows, so they are assumed to end exactly where the dated rows \
-             begin",
+            "no header gives the start time of the first rows, so they are assumed to come immediately before the rows \
+             that follow the first header",
         );
     }
     if source.log.is_cut {

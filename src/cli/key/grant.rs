@@ -220,8 +220,9 @@ impl Edit {
                 path,
                 key,
                 &format!(
-                    "is `{list}`, which other clients may rely on. Edit {key} by hand: list the clients that need \
-                     this right, or set it to `none`. Then run this command again"
+                    "is `{list}`, and this command will not change that, because other clients could lose their \
+                     access. Edit {key} by hand: list the clients that need this right, or set it to `none`. Then run \
+                     this command again"
                 ),
             ));
         }

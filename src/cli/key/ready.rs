@@ -69,9 +69,9 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
         };
         if is_asked && servers.iter().all(|server| server.told_by.is_none() && server.stranger.is_none()) {
             return Err(Error::unreachable(
-                "server 1 did not report its keys, and no other server can be reached from this host. If the servers \
-                 are stopped, start them. Otherwise, run `ordain status --json` on a server's host or pod, and pipe \
-                 the output into this command with --stdin",
+                "server 1 did not report its keys, and neither did any other server. If the servers are stopped, start \
+                 them. If they are running, this host cannot reach them, so run `ordain status --json` on a server's \
+                 host or pod, and pipe the output into this command with --stdin",
             ));
         }
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| check_server(id, server, verb, &is_ready));

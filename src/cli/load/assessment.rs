@@ -145,7 +145,7 @@ fn servers(conditions: &Conditions, seconds: f64) -> Vec<Remark> {
     let mut remarks: Vec<_> = conditions.servers.iter().filter_map(remark).collect();
     let are_all_affected = conditions.servers.len() > 1 && remarks.len() == conditions.servers.len();
     if are_all_affected && conditions.servers.iter().all(|server| server.answered > 0) {
-        let advice = "every server was avoided at times, so check the load generator's own network first";
+        let advice = "every server seemed slow or down at times, so check the load generator's own network first";
         remarks.push(Remark::Caveat(advice.to_owned()));
     }
     remarks
