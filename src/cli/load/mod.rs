@@ -380,7 +380,7 @@ fn search(
         let missed = if must_end {
             Some("interrupted".to_owned())
         } else if was_swamped.get() {
-            Some("the backlog exceeded one second of requests".to_owned())
+            Some("more than one second's worth of requests was waiting for answers".to_owned())
         } else if let Some(Remark::Flaw(mostly_declined)) = assessment::declines(&report) {
             Some(mostly_declined)
         } else {

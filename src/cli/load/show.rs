@@ -368,8 +368,8 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "never sent, because of backpressure from the servers or a full socket buffer; lower --rate. An outage or \
-             a pause of this host can also cause this",
+            "never sent, because of backpressure from the servers or a full socket buffer; lower --rate, unless the \
+             cluster had an outage or this host was paused",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
@@ -379,7 +379,8 @@ fn remedy(refusal: &str) -> Option<&'static str> {
                  --test-ids"
             }
             Cause::Forbidden => {
-                "this key may not write to these participants; add it to the servers' write.allowed setting"
+                "this key may not write to these participants; give the key access in the servers' write.allowed \
+                 setting"
             }
             Cause::DataTooLong => {
                 "the payloads are too large; raise write.data_max on all servers, lower --data-bytes, or use smaller \

@@ -153,7 +153,7 @@ impl Targets {
             let what = if latency.p99().ns().is_some() {
                 "p99"
             } else {
-                "there were too few requests to compute p99, and the maximum latency"
+                "the maximum latency (used because there were too few requests to compute p99)"
             };
             return Some(format!("{what} is {}, above the target of {}", readable(measured), human(target)));
         }

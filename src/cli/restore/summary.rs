@@ -96,7 +96,8 @@ impl Summary<'_> {
             loss += &format!(", and {undecided} transactions in the sources that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". To lose nothing, add --lossless, but only if you are sure that no source journal is an old copy";
+            loss += ". To lose nothing, add --lossless, but only if you are sure that none of the journals that you \
+                     gave is an old copy";
         }
         loss
     }

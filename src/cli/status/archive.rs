@@ -66,8 +66,8 @@ pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
     let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
     let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole) };
     Some(format!(
-        "keep archive.dir on {holders}, because the saved state alone is not enough. The archive holds {} of \
-         transactions that registered readers have not acknowledged yet",
+        "keep archive.dir on {holders}, because the archive holds {} of transactions that registered readers have not \
+         acknowledged yet. The state saved at shutdown is not enough for those readers to catch up",
         size(needed)
     ))
 }

@@ -74,7 +74,8 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
-            "it is still writing a checkpoint to its journal; if that takes long, the disk is too slow".to_owned()
+            "the server is still writing a checkpoint to its journal; if that takes long, the disk is too slow"
+                .to_owned()
         }
         _ => return None,
     };
@@ -124,7 +125,7 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
             )
         }
         Some(_) => "The running servers will never stop waiting, because journal.patience = never. If a host is \
-             gone for good, set journal.patience to a duration, and restart the other servers"
+             gone for good, set journal.patience to a duration, and restart the remaining servers"
             .to_owned(),
         None if voters < needed => {
             let stateless: Vec<u64> =

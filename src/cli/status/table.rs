@@ -277,7 +277,7 @@ fn counts(report: &Report, page: &mut Page) {
         page.line(format_args!("  deadlines  {} of {} missed{detail}", grouped(case2.found), grouped(case2.judged)));
     }
     page.line(format_args!(
-        "  dropped    {} datagrams by the kernel\n             by the server, per reason: {}",
+        "  dropped    {} datagrams by the kernel\n             datagrams dropped by the server, per reason: {}",
         count_or_dash(report.kernel_drops),
         list(&report.dropped)
     ));

@@ -65,7 +65,7 @@ impl SlowServer {
         let state = if self.set_aside { "is excluded as slow" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
-            None if self.set_aside => "This means only that the others do not wait for it; it is still up and voting",
+            None if self.set_aside => "The server is still up and voting, but the others do not wait for it",
             None => "The server is still keeping up with the cluster",
             Some(GivenUp::Speed) => {
                 "The server cannot keep up, so the cluster is slowing down to that server's pace (see slow.keep)"

@@ -132,15 +132,15 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
-            "server {id} cannot work with the other servers, because its state comes from a restore that they did not \
-             get (instance {named}, restored from instance {parent:016x} up to order number {cut}). If the configured \
-             address belongs to a server of another cluster, correct the address. Otherwise, use \
+            "server {id} cannot work with the other servers, because its state comes from a restore that was not \
+             installed on them (instance {named}, restored from instance {parent:016x} up to order number {cut}). If \
+             the configured address belongs to a server of another cluster, correct the address. Otherwise, use \
              `ordain install-successor` to give all servers the same state, because different restores cannot be mixed"
         ));
     }
     let words = instance::foreign(id, named);
     let or = ". If you ran `ordain new-instance` for the other servers but skipped this server, \
-        its log says what to do";
+        see the skipped server's log for what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 
