@@ -28,7 +28,9 @@ impl Together {
         shards.sort_unstable();
         shards.dedup();
         if !shards.is_empty() && !shards.contains(&own) {
-            return Err(format!("`together` is missing this replica's own participant, {own}; {ADVICE}"));
+            return Err(format!(
+                "`together` is missing this replica's own participant, {own}. Add {own} to the list, and {ADVICE}"
+            ));
         }
         // A shard that lists only itself commits alone, as with an empty list.
         if shards.len() == 1 {
@@ -49,7 +51,7 @@ impl Together {
         }
         Err(format!(
             "this replica's setting `together` is missing {}. This shard has already committed calls with those \
-             shards, and that partnership is permanent. To fix this, {ADVICE}",
+             shards, and that partnership is permanent. Add them to the list, and {ADVICE}",
             listed(&missing)
         ))
     }

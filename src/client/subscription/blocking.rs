@@ -438,7 +438,7 @@ impl Subscription {
         if self.machine.acks.take_name_warning() {
             self.warn(
                 "acknowledgements have no effect, because this subscription has no cursor name. This participant has \
-                 only named cursors, so pass the name of this reader's cursor when you subscribe",
+                 only named cursors (see `ordain participant list`), so pass your cursor's name when you subscribe",
             );
         }
         if self.warnings.is_due(self.machine.unserved()) {

@@ -219,8 +219,8 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::MayNotAct => write!(
                 f,
-                "the acknowledgement was refused: this key may not act for the participant; an operator can grant \
-                 permission in `act.allowed`"
+                "the acknowledgement was refused, because this key may not act for the participant. An operator can \
+                 grant permission in `act.allowed`"
             ),
             Self::NoCursor(id) => write!(
                 f,
@@ -258,7 +258,7 @@ impl fmt::Display for SubscriptionError {
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,
-                "the `behind` option needs to know how far the standby {} has got, but this key may not read that. \
+                "the `behind` option needs the position of the standby {}, but this key may not read that position. \
                  Upgrade the servers to 0.1.5 or later, or grant the key `all` access in `read.allowed`",
                 cursor.name()
             ),

@@ -217,7 +217,11 @@ impl fmt::Display for OrderError {
                  up. Otherwise raise ledger.participants to allow more ids"
             ),
             Self::RequestDiffers => {
-                write!(f, "the request number was used for another transaction: create a new client")
+                write!(
+                    f,
+                    "this request's number was already used for another transaction, probably because two clients \
+                     share a session; create a new client"
+                )
             }
             Self::TxDiffers => {
                 write!(

@@ -135,12 +135,12 @@ impl Standstill {
         let Self { service, seq, .. } = self;
         let mut faults = self.faults(listing, absent);
         let awaited = match &self.awaited {
-            Awaited::VoteOf(shard) => format!("the vote of service {shard}"),
-            Awaited::Commit => "a replica to commit it".to_owned(),
-            Awaited::OwnVote { undecided } if undecided.is_empty() => "the service's own vote".to_owned(),
+            Awaited::VoteOf(shard) => format!("for the vote of service {shard}"),
+            Awaited::Commit => "for a replica to commit it".to_owned(),
+            Awaited::OwnVote { undecided } if undecided.is_empty() => "and has not voted on it".to_owned(),
             Awaited::OwnVote { undecided } => {
                 let ids: Vec<_> = undecided.iter().map(NodeId::to_string).collect();
-                format!("the service's own vote (which may need a verdict from service {})", ids.join(" or "))
+                format!("and has not voted on it (its function may need a verdict from service {})", ids.join(" or "))
             }
         };
         if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote { .. }) {
@@ -149,7 +149,7 @@ impl Standstill {
         }
         let faults = if faults.is_empty() { String::new() } else { format!(": {}", faults.join("; ")) };
         let order = self.ticket.order();
-        format!("service {service} is waiting at call {seq} (order number {order}) for {awaited}{faults}")
+        format!("service {service} is waiting at call {seq} (order number {order}) {awaited}{faults}")
     }
 }
 
