@@ -75,8 +75,8 @@ pub fn run(
     }
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: already exists, and was not changed. To make an up-to-date copy, choose a new directory. If this \
-             command created the existing copy, that copy is complete but may be out of date",
+            "{}: already exists, and was not changed. To make an up-to-date copy, choose a new directory. If an \
+             earlier run of this command created the existing copy, that copy is complete but may be out of date",
             to.display()
         )));
     }

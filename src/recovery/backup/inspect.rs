@@ -46,8 +46,8 @@ impl fmt::Display for Flaw {
                 let files = list_of(files.iter().copied());
                 write!(
                     f,
-                    "instance {instance} was rolled back, so it has two histories: {fork}. The older of the two is \
-                     the second, which is stored in {files}"
+                    "instance {instance} was rolled back, so it has two histories: {fork}. The second history is \
+                     older, and is stored in {files}"
                 )
             }
             Self::Spliced { instance, order } => write!(

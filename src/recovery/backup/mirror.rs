@@ -330,7 +330,7 @@ impl Mirror<'_> {
         let Flaw::Forked { instance, fork, files } = flaw else { return Ok(()) };
         let to = self.to.display();
         let older_files = list_of(files.iter().copied());
-        let older = format!("The older of the two is the second, which is stored in {older_files}");
+        let older = format!("The second history is older, and is stored in {older_files}");
         // `files` are the branch with the earlier times, and `fork.ours` is where the other branch differs from it.
         let is_older_branch_in_copy = files.iter().any(|name| !source.contains_key(name));
         let advice = if is_older_branch_in_copy {
@@ -351,7 +351,7 @@ impl Mirror<'_> {
         };
         Err(refused(format!(
             "cannot copy the archive: {to} would hold two histories, because instance {instance} was rolled back: \
-             {fork}. {advice}. Alternatively, copy to a new directory. Then take a new backup"
+             {fork}. {advice}. Alternatively, copy to a new directory. In either case, take a new backup afterwards"
         )))
     }
 

@@ -266,8 +266,8 @@ impl<'a> Install<'a> {
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
             "this command would replace instance {held} on server {}. That instance may come from an earlier restore. \
-             To keep it, do not restore again: install it on the remaining servers, and start them. To discard that \
-             instance and all its transactions, add --yes {held}",
+             To keep it, do not restore again: install the file from that restore on the remaining servers, and start \
+             them. To discard that instance and all its transactions, add --yes {held}",
             server.id
         )))
     }
@@ -366,9 +366,9 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
-            "the oldest transactions ({from} to {}), except those that a registered reader still needs. To retain them \
-             all, copy these settings from the original cluster before you start the servers: ledger.profile, \
-             retain_entries, retain_parts and retain_data",
+            "the oldest transactions ({from} to {}), except those that a registered reader still needs. They exceed \
+             this configuration's retention limits. To retain them all, copy these settings from the original cluster \
+             before you start the servers: ledger.profile, retain_entries, retain_parts and retain_data",
             first.get() - 1
         )
     })

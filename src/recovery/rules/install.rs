@@ -324,7 +324,7 @@ impl<S: Storage> Evidence<'_, S> {
                 "{failure}. That file is needed to check whether server {id} has installed instance {instance} before. \
                  Make the file readable, and repeat this command. Or start a majority of the servers first, so that \
                  server {id} can get its state from them. If the server has never installed that instance, delete the \
-                 file"
+                 unreadable file"
             )),
         }
     }

@@ -89,8 +89,8 @@ impl LeftBehind {
             ),
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
-                ". This instance was already restored once, and the restored cluster has ordered new transactions in \
-                 that journal. Use the restored cluster's journals as the sources, or restore without --lossless",
+                ". The original cluster was already restored once, and that journal holds new transactions from the \
+                 restored cluster. Use the restored cluster's journals as the sources, or restore without --lossless",
                 "from that journal alone",
             ),
         };

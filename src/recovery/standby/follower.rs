@@ -370,7 +370,7 @@ impl<H: Host> Follower<H> {
             let is_known =
                 instance == base.instance || self.draft.as_ref().is_some_and(|it| it.base.continues(instance));
             if !is_known || base.mark().is_some_and(|last| last.contradicts(mark)) {
-                return self.give_up_draft("the first site was restored or rolled back in the meantime".to_owned());
+                return self.give_up_draft("the first site was restored or rolled back during the backup".to_owned());
             }
             self.write(Lane::Older, base.instance, older.before, batch.encoded())?;
             older.missing = mark.order + 1..=*missing.end();
@@ -609,7 +609,7 @@ impl<H: Host> Follower<H> {
     fn on_draft(&mut self, now: LocalTime, draft: Draft) -> Result<(), Stop> {
         let Some(draft) = self.check_draft(draft)? else { return Ok(()) };
         if draft.base.tip.order < draft.last_before {
-            return self.on_no_backup(now, "the server that sent it is behind this standby".to_owned());
+            return self.on_no_backup(now, "the server that sent the backup is behind this standby".to_owned());
         }
         self.machine.on_draft(&draft.base);
         self.draft = Some(draft);
@@ -664,7 +664,7 @@ impl<H: Host> Follower<H> {
         match self.check_history(&draft.base, &draft.recovered) {
             Ok(()) => Ok(Some(draft)),
             Err(Stop::RolledBack(_)) if may_be_stale => {
-                self.on_no_backup(clock::monotonic(), "the first site was rolled back in the meantime".to_owned())?;
+                self.on_no_backup(clock::monotonic(), "the first site was rolled back during the backup".to_owned())?;
                 Ok(None)
             }
             Err(stop) => {

@@ -87,7 +87,7 @@ impl fmt::Display for Event {
                 write!(f, "wrote a backup up to number {last} ({occasion}): {}", path.display())
             }
             Self::BackupFailed(why) => write!(f, "a backup failed, and will be retried: {why}"),
-            Self::DamagedBackup(why) => write!(f, "{why}. The next backup will replace it"),
+            Self::DamagedBackup(why) => write!(f, "{why}. The next backup will replace that file"),
             Self::Damaged(name) => write!(
                 f,
                 "DAMAGE: {name} is damaged or missing; check the disk. If a restore needs that file, the standby \
