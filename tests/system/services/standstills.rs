@@ -90,7 +90,7 @@ fn the_list_has_a_row_for_each_replica_and_points_to_a_function_that_hangs() {
     await_line(
         &cluster,
         "service 1 is waiting at call 1 ",
-        "the service's own vote: if the service's function is hung, the replicas' logs say how to fail the call",
+        "and has not voted on it: if the service's function is hung, the replicas' logs say how to fail the call",
     );
     drop(release);
 }
