@@ -312,7 +312,7 @@ impl Lag {
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
         "{server} is not serving clients, because it needs {} more memory. This can happen when it copies another \
-         server's state, or when the cluster's limits are higher than its own settings. Free the memory on its host, \
+         server's state, or when the cluster's limits are higher than its own settings. Free up memory on its host, \
          and the server will resume automatically",
         size(bytes)
     )

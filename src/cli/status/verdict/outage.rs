@@ -123,7 +123,7 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
     }
     let mut sentences = vec![parts.join("; ")];
     if !absent.is_empty() {
-        sentences.push(format!("Start the servers that are down: {absent}"));
+        sentences.push(format!("Start the servers that are down ({absent})"));
     } else if votes.is_none() {
         sentences.push("If this persists, check whether UDP gets through between the servers".to_owned());
     }
