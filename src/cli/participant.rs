@@ -76,9 +76,10 @@ service. The command is safe to repeat.
 
 If the call is a retry of an earlier call with the same id, only the retry fails. The earlier call is not undone.
 
-Take care with shards that commit separately from this service but use its decision on the call (its verdict). If the \
-service has already sent the verdict, this command replaces it with a failure, but does not undo the changes on those \
-shards. Any replica of those shards that reaches the call later will stop. You must then rebuild that replica from a \
+Take care if other shards use this service's decision on the call (its verdict), but commit separately. The service \
+may have sent its verdict before the call hung or crashed. This command replaces that verdict with a failure, but \
+replicas that have already acted on the verdict keep their changes. A replica of those shards that reaches the call \
+later sees the failure instead, so it disagrees with its peers and stops. You must then rebuild that replica from a \
 copy of another replica's database.";
 
 const LIST: &str = "Example:

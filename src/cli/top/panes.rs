@@ -201,7 +201,7 @@ fn clock(server: &Report) -> Vec<String> {
         row("cluster time", or_dash(clock.state).replace('_', " ")),
         row("reference", reference),
         row("maximum error vs. the reference clock (us)", or_dash(clock.error_ns.map(micros))),
-        row("maximum error between two servers (us)", or_dash(server.eps_ns.map(micros))),
+        row("maximum clock difference from a peer (us)", or_dash(server.eps_ns.map(micros))),
         row("wall clock ahead of cluster time (ms)", or_dash(clock.offset_ns.map(|ns| ns / 1_000_000))),
         row("oscillator drift (ppb)", or_dash(clock.drift_ppb)),
         row("wall clock steps", or_dash(clock.wall_set)),

@@ -77,9 +77,13 @@ impl Marker {
                 last.display()
             ));
         }
-        let mount = "the server used a different state directory before. If that directory's disk is not mounted, \
-             mount it and run this command again";
-        (self.objection() == Some(Finding::StateMissing)).then(|| mount.to_owned())
+        (self.objection() == Some(Finding::StateMissing)).then(|| {
+            format!(
+                "the server's earlier state is missing from {}. If a disk should be mounted there, mount it and run \
+                 this command again. If you have replaced the disk or the directory, you can ignore this warning",
+                self.state_dir.display()
+            )
+        })
     }
 
     /// Why the server must not help to form an instance, if it belongs to none. Call this before its state

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
-use ordain_client::trace::{DataHash, Extra, Line, Outcome, ReadError, Reader, Reason};
+use ordain_client::trace::{DataHash, Extra, Line, Outcome, ReadError, Reader};
 use ordain_hist::tee::{self, Tee};
 use ordain_types::{NodeId, ParticipantSeq, SessionId, TxId};
 
@@ -183,8 +183,9 @@ impl<'a> Lines<'a> {
                 };
                 last_session = Some((line.session, session));
                 let Some(at) = lines.add(line, number, session, position.offset) else {
-                    let reason = Reason::Text("there are too many lines or traces to check in one run");
-                    return Err(ReadError::Line { path: trace.path().to_owned(), line: position.number, reason });
+                    let why = "this is more than one run of `ordain verify` can check; verify fewer traces at a time, \
+                               or record a shorter load test";
+                    return Err(ReadError::File { path: trace.path().to_owned(), source: io::Error::other(why) });
                 };
                 lines.note_position(at, start, position);
                 visit(&lines, at, line, position.extra);
