@@ -281,9 +281,9 @@ impl Lag {
                 format!("new transactions for {cursor} may soon be refused")
             };
             return Some(format!(
-                "{state}, because most servers' archives cannot store any more transactions. Its backlog holds \
-                 {transactions} unacknowledged transactions{more}. Check whether the archives are full or have failed, \
-                 or let {cursor} catch up"
+                "{state}, because most servers' archives cannot store any more transactions. The backlog of {cursor} \
+                 holds {transactions} unacknowledged transactions{more}. Check whether the archives are full or have \
+                 failed, or let {cursor} catch up"
             ));
         }
 

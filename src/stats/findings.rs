@@ -66,11 +66,12 @@ impl Finding {
                  server"
             }
             Self::JournalOutdated => {
-                "make sure that journal.dir holds the journal that this server last wrote, never a backup of it. A \
-                 disk that is mounted over that directory may be hiding the journal. Then restart the server"
+                "make sure that journal.dir holds the server's latest journal, and restart the server. Never use a \
+                 backup of the journal. If the latest journal seems to be gone, check whether another disk is mounted \
+                 over that directory"
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
-            Self::JournalDamaged => "repair the disk, and restart the server: it will retry the rejected journal",
+            Self::JournalDamaged => "repair the disk, and restart the server, which will try that journal again",
             Self::JournalUnusable => "see the last line of the server's log for the fix",
         }
     }

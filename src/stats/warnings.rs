@@ -147,9 +147,9 @@ pub fn rollback(from: u64) -> Option<String> {
     (from > 0).then(|| {
         format!(
             "the cluster was rolled back: a client has seen a transaction with order number {from}, but the cluster \
-             has lost it. Order numbers are being assigned twice, so stop the clients. Find out which disks were \
-             restored to an earlier state, and reconcile the data of participants that applied lost transactions. This \
-             alarm clears when the servers restart"
+             has lost it. Order numbers are being assigned twice, so stop the clients. The usual cause is that disks \
+             were restored to an earlier state. Find out which ones, and reconcile the data of participants that \
+             applied lost transactions. This alarm clears when the servers restart"
         )
     })
 }

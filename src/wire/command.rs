@@ -110,7 +110,7 @@ enum_with_text! {
         /// The quotas would add up to more than `ledger.backlog`.
         NoMemory = 7 => "the sum of all quotas would exceed ledger.backlog",
         /// The quota is below the minimum, or below what the backlog holds.
-        QuotaTooSmall = 8 => "the quota is below the minimum, or too small for the unacknowledged transactions",
+        QuotaTooSmall = 8 => "the quota is below the minimum, or smaller than the current backlog",
         /// The principal lacks the right to do this for this participant.
         Forbidden = 9 => "this key does not have the required permission; check the settings read.allowed, \
                           act.allowed and admin.allowed",

@@ -249,7 +249,10 @@ impl Checker<'_> {
                 is_supported = true;
                 if latency > most {
                     let name = about("name").unwrap_or_default();
-                    let effect = format!("the kernel reports that waking from idle state {name} takes {latency} us");
+                    let effect = format!(
+                        "without this tuning, an idle processor may enter sleep state {name}, from which it takes \
+                         {latency} us to wake up, according to the kernel"
+                    );
                     self.check_kernel("idle", &format!("{dir}/{state}/disable"), "1", |value| value == "1", &effect);
                 }
             }
@@ -406,7 +409,7 @@ impl Checker<'_> {
             ));
             wanted.push((
                 format!("rcu_nocbs={list}"),
-                "without this tuning, the kernel's deferred work runs on the server's processors",
+                "without this tuning, the kernel's cleanup work (RCU callbacks) runs on the server's processors",
             ));
         }
         if self.lacks_haltpoll_driver() {

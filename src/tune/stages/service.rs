@@ -49,7 +49,7 @@ impl Checker<'_> {
         }
         if self.processors.shares_cores {
             let why = "the server has to share its cores with other work. The profile reserves a hyperthread on \
-                every core, so no core is left for the system. Reserve fewer processors";
+                every core, so reserving whole cores would leave none for the system. Reserve fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();

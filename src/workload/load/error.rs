@@ -87,7 +87,7 @@ const fn advice(refusal: Refusal) -> &'static str {
              (ledger.session_ttl, 60 s by default). If sessions are still refused, check the cluster-wide limit, \
              ledger.sessions"
         }
-        Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they are waiting for",
+        Refusal::NotMember | Refusal::NoQuorum => ". The servers are not ready, and their logs say why",
         _ => "",
     }
 }

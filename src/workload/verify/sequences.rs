@@ -183,8 +183,8 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             let what = || {
                 let why = if missing > gaps {
                     format!(
-                        "The traces are missing only {gaps} of the order numbers between these two transactions, too \
-                         few to account for the skipped sequence numbers"
+                        "Each skipped transaction needs an order number between those of these two transactions, but \
+                         the traces leave only {gaps} unaccounted for"
                     )
                 } else {
                     format!(
@@ -225,8 +225,8 @@ fn check_first(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partic
     if first_seq.saturating_sub(1) > room_before {
         checker.violation(Kind::SequenceHole, &[line], || {
             format!(
-                "participant {id} starts at sequence number {first_seq}, but at most {room_before} of its transactions \
-                 can have come earlier"
+                "participant {id} starts at sequence number {first_seq}, but its earlier transactions each need a \
+                 lower order number, and the traces leave only {room_before} unaccounted for"
             )
         });
     }
@@ -364,7 +364,7 @@ impl Unplaced {
                     return format!("{}, but order numbers begin at 1", says());
                 }
                 format!(
-                    "{}, but it must come before the participant's next transaction, which has order number {}",
+                    "{}, but the participant's next transaction has order number {}, which is not higher",
                     says(),
                     self.above
                 )
@@ -428,7 +428,7 @@ impl Unplaced {
         if entry_at_seq != self.earlier {
             checker.violation(Kind::HistoryWrong, &[self.at, seq_line], || {
                 format!(
-                    "{says}, but another history lists transaction {} at order number {}",
+                    "{says}, but another history gives this sequence number to transaction {} at order number {}",
                     entry_at_seq.tx, entry_at_seq.order
                 )
             });

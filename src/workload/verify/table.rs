@@ -183,7 +183,7 @@ impl<'a> Lines<'a> {
                 };
                 last_session = Some((line.session, session));
                 let Some(at) = lines.add(line, number, session, position.offset) else {
-                    let why = "this is more than one run of `ordain verify` can check; verify fewer traces at a time, \
+                    let why = "the traces are too large for `ordain verify` to check; verify fewer traces at a time, \
                                or record a shorter load test";
                     return Err(ReadError::File { path: trace.path().to_owned(), source: io::Error::other(why) });
                 };

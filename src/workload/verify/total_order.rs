@@ -27,7 +27,11 @@ pub(super) fn check_line(
         let (first, instance) = *first.get_or_insert((at, line.instance));
         if instance != line.instance {
             checker.violation(Kind::Instance, &[first, at], || {
-                format!("the order numbers restarted: the traces mix instances {instance} and {}", line.instance)
+                format!(
+                    "the traces mix instances {instance} and {}, so the cluster was restored or started a new order, \
+                     or the traces come from different clusters",
+                    line.instance
+                )
             });
         }
     }
