@@ -429,7 +429,7 @@ impl<B: Backend> Worker<B> {
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     /// The thread could not be created.
-    #[error("cannot start the worker thread `{core}`: {cause}; see `ulimit -u` and TasksMax=")]
+    #[error("cannot start the worker thread `{core}`: {cause}; check the thread limit (`ulimit -u`, TasksMax=)")]
     Thread {
         /// The worker's name.
         core: String,

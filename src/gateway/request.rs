@@ -174,8 +174,8 @@ fn retry_token(headers: &HeaderMap, seal: &Seal) -> Result<Option<RetryToken>, P
     seal.read_token(text).map(Some).ok_or_else(|| {
         Problem::invalid(format_args!(
             "the header {TOKEN_HEADER} is not valid; send exactly the token that you got from /v1/retry-token before \
-             the first attempt. If another gateway issued the token, check that the keys of both gateways were created \
-             with the same `ordain keygen --client NAME`"
+             the first attempt. If another gateway issued the token, check that both gateways' key files have the same \
+             client name (the NAME in `ordain keygen --client NAME`)"
         ))
     })
 }
@@ -282,7 +282,7 @@ impl Fresh {
         if !FreshWait::can_read_votes(&body.votes) {
             return Err(Problem::invalid(
                 "`votes` was changed or truncated, or was written by a later release; send the `votes` column of \
-                 `ordain_state` unchanged",
+                 the replica's `ordain_state` table unchanged",
             ));
         }
         let wrong_target = "`target` was changed or truncated, or belongs to another participant; copy `target` \

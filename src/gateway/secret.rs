@@ -74,7 +74,7 @@ impl Secrets {
     fn parse(text: &str) -> Result<Self, String> {
         // A script that reads the file with `cat` would send the carriage return, and get a 400 without any hint.
         if text.contains('\r') {
-            return Err("the file has Windows line endings (CR LF); convert the line endings to LF".to_owned());
+            return Err("the file has Windows line endings (CR LF); convert them to LF, or replace the file".to_owned());
         }
         let secrets: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         if !(1..=SECRETS_MAX).contains(&secrets.len()) {

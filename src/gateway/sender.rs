@@ -256,7 +256,8 @@ impl State {
             tracing::info!("connected to the cluster (instance {running})");
         } else {
             tracing::warn!(
-                "the cluster was restored or reinitialized: its instance id changed from {} to {running}",
+                "the cluster was restored or reinitialized: its instance id changed from {} to {running}. The gateway \
+                 keeps working, unless it was started with --instance",
                 self.logged
             );
         }

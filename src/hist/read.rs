@@ -61,7 +61,7 @@ const HEAD: &str = "StartTimestamp";
 /// The name of the last column, for writers that call the first something else.
 const LAST_COLUMN: &str = "Interval_Compressed_Histogram";
 
-const NO_ROW: &str = "this line is not in HdrHistogram log format: use a log from `ordain load --hist`, for example";
+const NO_ROW: &str = "this line is not in HdrHistogram log format; `ordain load --hist` writes logs in that format";
 const TABLE: &str = "this file is a table of percentiles and has no histograms; use the original interval log";
 const NO_END: &str = "a line is longer than 64 MiB, so this file is probably not an HdrHistogram log";
 const ZEROS: &str =

@@ -196,7 +196,7 @@ impl Selection {
     pub fn apply(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
         self.choose(sources, zeros).map_err(|why| {
             let contents: Vec<String> = sources.iter().zip(zeros).map(|(log, zero)| log.contents(*zero)).collect();
-            format!("{why}: {}", contents.join("; "))
+            format!("{why}. The log {}", contents.join("; "))
         })
     }
 

@@ -26,7 +26,7 @@ pub enum Damage {
     Record { file: u64, offset: u32 },
     #[error("file {} cannot be read, even after several attempts: {cause}", file_name(*.file))]
     Unreadable { file: u64, cause: Errno },
-    #[error("one of its records is invalid or contradicts an earlier one ({0})")]
+    #[error("one of its records ({0}) is invalid or contradicts an earlier one")]
     Inconsistent(&'static str),
 }
 
@@ -84,9 +84,8 @@ pub enum JournalError {
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
-        "the state in {} cannot be loaded, because this server needs another {} MiB of memory. The state needs more \
-         memory than the configured limits reserve, because it was saved under higher limits. Free some memory, and \
-         try again",
+        "the state in {} cannot be loaded, because this server needs another {} MiB of memory. The state was saved \
+         under higher limits than are configured now. Free some memory, and try again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },
@@ -119,7 +118,7 @@ fn fix(cause: &io::Error) -> &'static str {
         }
         io::ErrorKind::FileTooLarge => "raise the file size limit with `ulimit -f` (under systemd, with LimitFSIZE=)",
         io::ErrorKind::NotADirectory => "the path must be a directory, and must not contain symbolic links",
-        io::ErrorKind::NotFound => "a cleanup job may have deleted files; if so, exclude journal.dir from that job",
+        io::ErrorKind::NotFound => "if a cleanup job deleted files, exclude journal.dir from that job",
         _ => "check the disk and the kernel's log",
     }
 }

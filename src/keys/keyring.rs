@@ -83,7 +83,11 @@ impl fmt::Display for StepError {
             }
             Self::OutOfTurn(None) => write!(f, "no key change is in progress; to begin, run `ordain key add`"),
             Self::Name(error) => write!(f, "{error}"),
-            Self::Local => write!(f, "`{LOCAL}` cannot be revoked, because it uses the cluster key; {INSTEAD}"),
+            Self::Local => write!(
+                f,
+                "`{LOCAL}` cannot be revoked, because it is the built-in principal of every client that uses the \
+                 cluster key; {INSTEAD}"
+            ),
             Self::Full => write!(f, "no more than {REVOKED_MAX} names can be revoked; {INSTEAD}"),
         }
     }

@@ -162,8 +162,8 @@ impl<F: Files> Archives<F> {
             if !left_out.is_empty() {
                 notices.warn(format_args!(
                     "{}: skipping order numbers {left_out}, because an unfinished archive file has a gap before them. \
-                     This is expected after a power cut, and then affects only data that the standby had not yet \
-                     acknowledged. If there was no power cut, the disk is damaged",
+                     A power cut can leave such a gap, but only in data that the standby had not yet acknowledged. \
+                     If there was no power cut, the disk is damaged",
                     dir.display()
                 ));
             }

@@ -187,7 +187,7 @@ pub enum UringError {
         payload_max: usize,
     },
     /// Too many sockets.
-    #[error("one worker has {sockets} sockets, but the maximum is {max}", max = SOCKETS_MAX)]
+    #[error("a worker thread has {sockets} sockets, but can handle at most {max}", max = SOCKETS_MAX)]
     Sockets {
         /// As asked.
         sockets: usize,

@@ -63,7 +63,7 @@ impl Device {
         let no_route = || {
             XdpError::new(
                 "cannot tell which network device to use, because this host has no route to a server",
-                USE_IO_URING,
+                format!("add a route, or {USE_IO_URING}"),
             )
         };
         let own = own.ok_or_else(no_route)?;
@@ -117,7 +117,7 @@ impl Device {
         if device::strips_vlan_tags(name) {
             tracing::info!(
                 "af_xdp: {name} strips VLAN tags, so this server cannot tell VLANs apart and accepts datagrams from \
-                 all of them. If the device has VLANs, keep the tags by running `ethtool -K {name} rxvlan off`"
+                 all of them. To keep VLANs separate, run `ethtool -K {name} rxvlan off`"
             );
         }
         Ok(link.mtu)
@@ -237,7 +237,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         }
     }
     let program = program::load(&redirects.map, device.index, &rules(&device, &served));
-    let program = program.map_err(device.failed("load the XDP program (needs Linux 6.1+) on"))?;
+    let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1 or later, on"))?;
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;

@@ -35,6 +35,9 @@ pub fn give_up_capabilities() {
     }
     if !call(libc::SYS_capset, &mut sets) {
         let cause = std::io::Error::last_os_error();
-        tracing::warn!("cannot drop CAP_BPF, CAP_NET_ADMIN and CAP_NET_RAW: {cause}; allow the capset system call");
+        tracing::warn!(
+            "cannot drop CAP_BPF, CAP_NET_ADMIN and CAP_NET_RAW: {cause}. The process keeps running with these \
+             capabilities. To let it drop them, allow the capset system call"
+        );
     }
 }

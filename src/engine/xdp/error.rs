@@ -71,8 +71,8 @@ impl XdpError {
             };
             let also = if mtu > 1_500 { format!(" ({lower_mtu})") } else { String::new() };
             let reason = format!(
-                "{device} uses {queues} of its {queues_max} queues for normal traffic, but the {driver} driver needs \
-                 half of the queues for XDP"
+                "the {driver} driver needs half of the queues of {device} for XDP, but normal traffic uses {queues} \
+                 of {queues_max}"
             );
             Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
         } else if mtu > 1_500 {

@@ -174,7 +174,7 @@ fn warn_of_failed_attach(name: &str, device: u32, cause: &io::Error) {
     let pause = (LOOK_EVERY * LOOKS_TO_ATTACH).as_secs();
     tracing::warn!(
         "datagrams are arriving through the network stack, because this server cannot reattach its XDP program \
-         (retrying every {pause} s): {error}"
+         (retrying every {pause} s). Cause: {error}"
     );
 }
 

@@ -71,7 +71,7 @@ impl fmt::Display for SocketError {
                 port = address.port()
             ),
             Self::NotHere { address } => {
-                write!(f, "cannot bind udp {address}: this host has no such address; `ip addr` lists its addresses")
+                write!(f, "cannot bind udp {address}: this host has no such address; use one that `ip addr` lists")
             }
             Self::Forbidden { address } => write!(
                 f,

@@ -55,7 +55,7 @@ impl fmt::Display for RefusedSend {
             ),
             libc::EACCES => write!(f, "a route or a security policy blocks that address; see `ip route get {host}`"),
             libc::EADDRNOTAVAIL => {
-                f.write_str("the source address is missing from the host; restore it (see `ip addr`)")
+                f.write_str("the source address is missing from the host; add that address again (see `ip addr`)")
             }
             // A blackhole route gives EINVAL.
             libc::ENETUNREACH | libc::EHOSTUNREACH | libc::ENETDOWN | libc::ENODEV | libc::EINVAL => {

@@ -51,7 +51,7 @@ pub struct Recovered {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum RecoveryError {
     /// The cluster's size has changed.
-    #[error("it belongs to a cluster of {found} servers, but {configured} are configured")]
+    #[error("the saved state belongs to a cluster of {found} servers, but {configured} are configured")]
     Servers {
         /// Servers by the journal.
         found: usize,
@@ -59,13 +59,13 @@ pub enum RecoveryError {
         configured: usize,
     },
     /// The host cannot hold the state.
-    #[error("loading its state needs another {bytes} bytes of free memory")]
+    #[error("loading the saved state needs another {bytes} bytes of free memory")]
     NoMemory {
         /// How much is lacking.
         bytes: usize,
     },
     /// The record of this name contradicts earlier ones.
-    #[error("its records are inconsistent: {0} is invalid or contradicts earlier records")]
+    #[error("the saved state is inconsistent, because {0} is invalid or contradicts earlier records")]
     Invalid(&'static str),
 }
 
