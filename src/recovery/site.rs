@@ -126,7 +126,10 @@ impl Site {
         let unresolved =
             self.config.servers().iter().filter(|server| self.addresses[server.id.index()].ip().is_unspecified());
         for server in unresolved {
-            self.notices.note(format_args!("skipping server {}: cannot resolve its name {}", server.id, server.host));
+            self.notices.note(format_args!(
+                "not checking whether server {} is running: cannot resolve its name {}",
+                server.id, server.host
+            ));
         }
         let mut all: Vec<_> =
             headers.into_iter().flat_map(|header| &header.servers).chain(&self.addresses).copied().collect();

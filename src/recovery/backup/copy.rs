@@ -76,7 +76,7 @@ pub fn run(
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
             "{}: already exists, and was not changed. To make an up-to-date copy, choose a new directory. If an \
-             earlier run of this command created the existing copy, that copy is complete but may be out of date",
+             earlier `ordain journal copy` created this directory, it holds a complete copy as of that time",
             to.display()
         )));
     }
@@ -109,8 +109,8 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
         // This host may lack the memory, and the journal is still worth having. A restore judges again.
         Err(error) => {
             notices.warn(format_args!(
-                "the copy may be missing archived transactions that registered readers still need. To be safe, copy \
-                 archive.dir too. Cause: {error}"
+                "the copy may be missing archived transactions that registered readers still need, so copy archive.dir \
+                 too. This command could not load the journal to find out which ones they need: {error}"
             ));
             return Ok(());
         }

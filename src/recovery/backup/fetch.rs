@@ -82,9 +82,9 @@ impl Source<'_> {
     fn record_acks(&self, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
             self.notices.warn(format_args!(
-                "a restore from this backup will also need the archive. Server {} did not report its registered \
-                 readers' latest positions. After a restore, those readers may therefore need older transactions that \
-                 the backup does not contain",
+                "a restore from this backup will also need the archive, so keep a copy of archive.dir. Server {} did \
+                 not report the registered readers' latest positions, so the backup has older positions, and may not \
+                 contain all the transactions that follow them",
                 self.server
             ));
             return Ok(());
@@ -111,11 +111,11 @@ pub fn explain(problem: &Incomplete) -> String {
     let why = match problem {
         Incomplete::Unsupported => "runs a release that does not support backups (upgrade that server)",
         Incomplete::Overtaken => {
-            "aborted the backup. Either another server needed a snapshot to catch up, or the transfer was too slow \
-             (try again under less load, or from a host closer to the cluster)"
+            "aborted the backup. Either another server needed its help to catch up, or the transfer was too slow (try \
+             again under less load, or from a host closer to the cluster)"
         }
         Incomplete::Query(QueryError::Overloaded(_)) => {
-            "is busy serving another backup, writing a checkpoint, or helping another server catch up (try again)"
+            "is busy serving another backup, saving its state to disk, or helping another server catch up (try again)"
         }
         Incomplete::Query(QueryError::NotMember(_)) => "is not part of a majority",
         Incomplete::Query(QueryError::Unreachable) => "does not answer",

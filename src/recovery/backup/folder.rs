@@ -105,8 +105,8 @@ impl Pruning {
                 // The new order may have begun by accident, so one backup of an abandoned order stays beyond `keep`.
                 Kind::Abandoned if !has_kept_abandoned => {
                     notices.note(format_args!(
-                        "keeping {} as an extra backup. It is the last backup from before the cluster's history was \
-                         reset. If the reset was a mistake, you may need this file",
+                        "keeping {} as an extra backup. It is the last backup from before the cluster started over \
+                         with a different history. If starting over was a mistake, you may need this file",
                         old.display()
                     ));
                     has_kept_abandoned = true;

@@ -334,7 +334,7 @@ impl Mirror<'_> {
         // `files` are the branch with the earlier times, and `fork.ours` is where the other branch differs from it.
         let is_older_branch_in_copy = files.iter().any(|name| !source.contains_key(name));
         let advice = if is_older_branch_in_copy {
-            format!("{older}. Move those files elsewhere")
+            format!("{older}. Move the second history's files out of the destination")
         } else {
             // The older branch is the source's, yet it need not be the branch that was lost. So the operator chooses.
             let is_of_other_branch = |name: &Name| {

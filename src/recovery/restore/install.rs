@@ -302,8 +302,9 @@ impl<'a> Install<'a> {
         let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));
         if !names.is_empty() {
             self.site.notices.warn(format_args!(
-                "{} does not list these keys as revoked: {}. The servers will still reject them. To bring the file up \
-                 to date, copy the newest key file here, or repeat `ordain key revoke`",
+                "{} does not list these keys as revoked: {}. The restored state records the revocations, so the \
+                 servers will reject those keys anyway. To update the key file, copy the newest key file here, or \
+                 repeat `ordain key revoke`",
                 config.key_path().display(),
                 names.join(", ")
             ));
@@ -316,7 +317,7 @@ impl<'a> Install<'a> {
         }
         if !covers_all_servers {
             self.site.notices.note(format_args!(
-                "{} was kept; delete it once you have installed it on all servers",
+                "keeping {}, which other servers may still need; delete it once all servers have installed it",
                 kept_file.display()
             ));
         } else if let Err(cause) = std::fs::remove_file(&kept_file) {
@@ -366,9 +367,9 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
-            "the oldest transactions ({from} to {}), except those that a registered reader still needs. They exceed \
-             this configuration's retention limits. To retain them all, copy these settings from the original cluster \
-             before you start the servers: ledger.profile, retain_entries, retain_parts and retain_data",
+            "the oldest transactions ({from} to {}), because this configuration's retention limits are too low. Any \
+             that a registered reader still needs are kept. To retain them all, copy these settings from the original \
+             cluster before you start the servers: ledger.profile, retain_entries, retain_parts and retain_data",
             first.get() - 1
         )
     })

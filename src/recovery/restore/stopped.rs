@@ -63,7 +63,7 @@ pub struct Stopped<'a> {
 fn lock(config: &Config, id: ServerId) -> Result<InstanceFile, Error> {
     InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
         InstanceFileError::Running { .. } => Error::no(format!(
-            "{error}. Before you stop the server, save its state with `ordain backup FILE --server {id}`"
+            "{error}. While the server is still running, save its state with `ordain backup FILE --server {id}`"
         )),
         other => other.into(),
     })

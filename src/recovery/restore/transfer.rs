@@ -124,9 +124,9 @@ impl InheritedArchives {
         self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
         if !left_out.is_empty() {
             notices.note(format_args!(
-                "transactions {left_out} are not copied to server {id}, because the files are damaged or the server's \
-                 archive is out of space (check archive.size and the disk). No registered reader needs those \
-                 transactions"
+                "transactions {left_out} are not copied to server {id}, because their archive files are damaged or the \
+                 server's archive is out of space (check archive.size and the disk). Continuing without those \
+                 transactions, since no registered reader needs them"
             ));
         }
         Ok(())

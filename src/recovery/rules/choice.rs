@@ -121,8 +121,10 @@ pub fn choose<F: Files>(
         ));
     }
     if own.iter().all(|backup| !keys.contains(&backup.header.cluster)) {
-        notices
-            .note("the backups were written with another cluster key; make sure that they come from the right cluster");
+        notices.note(
+            "the backups were written with a cluster key that is not in your key file; make sure that they come from \
+             the right cluster",
+        );
     }
     let newest = newest_of(&own).clone();
     check_branches(&own, &newest, notices)?;

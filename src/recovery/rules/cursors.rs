@@ -22,9 +22,9 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
         ledger.backlogs().partition(|state| state.cursor.participant().is_none());
     for state in of_order.iter().filter(|state| state.drop_after.is_none_or(|time| time > AT_ONCE)) {
         notices.warn(format_args!(
-            "the restored cluster keeps every transaction for the standby or reader that uses cursor {}. If that \
-             reader never connects, its backlog will fill up, and the cluster will refuse all transactions. If you no \
-             longer need the reader, run `{}` as soon as the servers start",
+            "the restored cluster keeps every transaction until cursor {} has acknowledged it. If the standby or \
+             reader that uses the cursor never connects, its backlog will fill up, and the cluster will refuse all \
+             transactions. If you no longer need the cursor, run `{}` as soon as the servers start",
             state.cursor.name(),
             removal(state.cursor)
         ));

@@ -314,17 +314,17 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
-                "{sign}. To be safe, server {id} must get its state from the other servers, so start them and repeat \
-                 this command. That works only if a majority of the servers still has the state of instance \
-                 {instance}. Otherwise, restore again from the newest data that you have, whether from the original \
-                 cluster or the restored one. As a last resort, use this file as a backup: `ordain restore {file} \
-                 --yes {instance} --out NEW_FILE`"
+                "{sign}. Server {id} cannot safely start from the restored state in the file, but it can copy the \
+                 current state from the other servers. Start them, and repeat this command. If fewer than a majority \
+                 of the servers still have the state of instance {instance}, restore again from the newest data that \
+                 you have, whether from the original cluster or the restored one. As a last resort, use this file as a \
+                 backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
             )),
             Objection::Unknown(failure) => refused(format!(
-                "{failure}. That file is needed to check whether server {id} has installed instance {instance} before. \
-                 Make the file readable, and repeat this command. Or start a majority of the servers first, so that \
-                 server {id} can get its state from them. If the server has never installed that instance, delete the \
-                 unreadable file"
+                "{failure}. That file shows whether server {id} has installed instance {instance} before, which would \
+                 make a second installation unsafe. Do one of the following, and then repeat this command: make the \
+                 file readable; start a majority of the servers, so that server {id} can get its state from them; or \
+                 delete the file, if you are sure that the server has never installed that instance"
             )),
         }
     }
@@ -342,7 +342,7 @@ impl<S: Storage> Evidence<'_, S> {
             };
             return Err(refused(format!(
                 "a server {runs} at {at}. Stop it. If its cluster (instance {instance}) has ordered transactions since \
-                 the restore, restore again, because the restored state does not include them"
+                 you ran `ordain restore`, the restored state is missing them, so restore again"
             )));
         }
         Ok(())

@@ -83,8 +83,8 @@ impl LeftBehind {
             None => return Ok(()),
             Some(LaterJournal::Parent(dir)) => (
                 dir,
-                ". The original cluster has run since your sources were written. Restore again, and use the current \
-                 journals as the sources",
+                ". The original cluster has run since the restore's sources were written. Run `ordain restore` again, \
+                 with the current journals as the sources",
                 "with that journal as a source",
             ),
             Some(LaterJournal::OtherRestore(dir)) => (

@@ -70,7 +70,10 @@ impl<F: Files> Parent<F> {
             // with, so those of both ends select the branch that leads from this ledger to the later backup.
             lineage = Lineage { anchors: [&later.lineage.anchors[..], &lineage.anchors].concat(), ..later.lineage };
             let path = later.path.display();
-            notices.note(format_args!("--to refers to the history in {path} (instance {})", lineage.instance));
+            notices.note(format_args!(
+                "--to refers to a point in the history that leads to the newest backup, {path} (instance {})",
+                lineage.instance
+            ));
         }
 
         if let Stop::Reached(time) = continue_to(&mut self.archives, recovered, &lineage, request.to, notices)? {
@@ -128,8 +131,8 @@ impl<F: Files> Parent<F> {
             let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
                 let why = format!(
-                    "{found}. {advice}, add --yes {other} as well. You need --yes because the two histories already \
-                     differ before the point given with --to"
+                    "{found}. {advice}, add --yes {other} as well. Giving --to is not enough here, because the two \
+                     instances' histories diverge before that point"
                 );
                 return Err(refused(why));
             }

@@ -137,8 +137,8 @@ fn check_parent<S: Storage>(
     let more = if !names_ancestor {
         &format!(". If these are the right sources, and {parent} has stopped for good, add --yes {parent}")
     } else if is_done {
-        ". You do not need to restore again: an earlier restore created that instance, and that restore is done. Just \
-         start the servers"
+        ". You do not need to restore again: the sources' instance comes from an earlier restore, and that restore is \
+         done. Just start the servers"
     } else {
         ", which an earlier restore created. To finish that restore, install the file that it wrote on each server \
          with `ordain install-successor FILE`. Then start the servers"
@@ -156,7 +156,9 @@ fn check_confirmed(parent: Instance, confirmed: &[Instance], serves_all_servers:
         return Err(misused(format!("{ask} {parent}{also}")));
     }
     if !serves_all_servers {
-        return Err(Error::usage(format!("nothing was changed. {WITH_OUT}")));
+        return Err(Error::usage(format!(
+            "nothing was changed: this command would restore only some of the servers. {WITH_OUT}"
+        )));
     }
     Ok(())
 }

@@ -194,9 +194,9 @@ impl Newest {
         }
         let Some(Loaded { path, recovered }) = self.furthest else {
             return Err(Error::no(
-                "there is nothing to read. Give a backup, a state directory or a journal directory (an aside-TIME \
-                 subdirectory also works). If the journal is turned off, a server saves its state only when it stops \
-                 cleanly",
+                "there is nothing to read, because no source contains a usable saved state. Give a backup, a state \
+                 directory or a journal directory (including an old journal that was moved to an aside-TIME \
+                 subdirectory). If the journal is turned off, a server saves its state only when it stops cleanly",
             ));
         };
         Ok(Sources { recovered, newest: path, headers: self.headers })
@@ -309,7 +309,10 @@ impl<S: Storage> Journals<S> {
                 warn(notices, path, format_args!("{damage}, so the rest of the journal cannot be read"));
             }
             if found.checkpoint.is_none() {
-                notices.note(format_args!("{}: found no journal with a complete checkpoint", path.display()));
+                notices.note(format_args!(
+                    "{}: found no journal with a complete checkpoint, so there is nothing to use here",
+                    path.display()
+                ));
             }
             is_whole &= found.damage.or(found.old_damage).is_none();
         }

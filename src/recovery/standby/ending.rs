@@ -80,8 +80,8 @@ pub(crate) fn lock(standby: &Standby<Directory>, notices: Notices) -> Result<Fil
     };
     if let Some(earlier) = standby.marker.ended_by {
         notices.warn(format_args!(
-            "{dir} was already restored, as instance {earlier}. If any server has installed that instance, install it \
-             on the other servers too, and do not install the result of a second restore"
+            "{dir} was already restored, as instance {earlier}. If any server has installed that instance, install the \
+             same file on the other servers too, and do not install the result of this restore"
         ));
     }
     Ok(lock)
@@ -95,8 +95,8 @@ impl<F: Folder> Standby<F> {
         };
         notices.warn(format_args!(
             "{}: the restore ends at number {number}, and includes everything that the standby has acknowledged. This \
-             directory also has later transactions, which you can include with --to. However, participants would then \
-             miss some transactions, because the standby had not finished fetching their backlogs for that later point",
+             directory also has later transactions, which you can include with --to. If you do, participants would \
+             miss some older transactions, because the standby had not finished copying their backlogs",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -136,8 +136,8 @@ impl<F: Folder> Standby<F> {
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
                 "this standby will no longer copy transactions, because the restored cluster replaces the first site \
-                 ({dir} is marked as ended). Restart `ordain backup --follow` anyway, so that it can warn you if the \
-                 first site comes back"
+                 ({dir} is marked as ended). Even so, restart `ordain backup --follow`: it will now only watch the \
+                 first site, and warn you if that site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(

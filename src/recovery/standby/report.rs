@@ -87,7 +87,9 @@ impl fmt::Display for Event {
                 write!(f, "wrote a backup up to number {last} ({occasion}): {}", path.display())
             }
             Self::BackupFailed(why) => write!(f, "a backup failed, and will be retried: {why}"),
-            Self::DamagedBackup(why) => write!(f, "{why}. The next backup will replace that file"),
+            Self::DamagedBackup(why) => {
+                write!(f, "{why}. The standby will replace that file by itself, with its next backup")
+            }
             Self::Damaged(name) => write!(
                 f,
                 "DAMAGE: {name} is damaged or missing; check the disk. If a restore needs that file, the standby \
@@ -101,11 +103,16 @@ impl fmt::Display for Event {
                 cursor.name()
             ),
             Self::Ready { cursor, acked } => {
-                write!(f, "the standby is ready: cursor {} is at number {acked}", cursor.name())
+                write!(
+                    f,
+                    "the standby is ready: its cursor {} has acknowledged the transactions up to number {acked}",
+                    cursor.name()
+                )
             }
             Self::CursorLost(cursor) => write!(
                 f,
-                "cursor {} was dropped or removed; it will be added again as soon as the standby has caught up",
+                "the standby's cursor {} was dropped or removed, so the servers no longer keep a backlog for it. The \
+                 standby will add the cursor again as soon as it has caught up",
                 cursor.name()
             ),
             Self::Unavailable(numbers) => write!(
@@ -115,7 +122,7 @@ impl fmt::Display for Event {
             ),
             Self::Lag { reach, lag } => {
                 match reach {
-                    Some(reach) => write!(f, "a restore would reach number {reach}")?,
+                    Some(reach) => write!(f, "a restore from this standby would reach number {reach}")?,
                     None => write!(f, "the directory has no intact backup yet, so it cannot be restored")?,
                 }
                 match lag {
@@ -128,8 +135,9 @@ impl fmt::Display for Event {
 }
 
 /// What to do about a first site that does not continue the directory's history.
-const KEEP_THE_COPY: &str = "The directory is left as it is, and can still be restored. To set up a new standby, start \
-                             the follower on an empty directory. If the old standby's cursor still exists, remove it";
+const KEEP_THE_COPY: &str = "The directory is left as it is, and you can still restore from it. To set up a new \
+                             standby, run `ordain backup --follow` on an empty directory. If the old standby's cursor \
+                             still exists, remove it";
 
 /// Why a follower cannot go on. The command puts the directory's path before it.
 #[derive(Debug, thiserror::Error)]
@@ -184,9 +192,9 @@ pub enum Stop {
     )]
     OtherKey,
     #[error(
-        "this directory has been restored, so the follower's only job is to warn you if the first site comes back. \
-         But it cannot see the first site, because the key file no longer has that site's cluster key. Configure a \
-         key file that has the old key, or stop the follower if all the old hosts are retired"
+        "a cluster has been restored from this directory, so the follower's only job is to warn you if the first site \
+         comes back. But it cannot see the first site, because the key file no longer has that site's cluster key. \
+         Configure a key file that has the old key, or stop the follower if all the old hosts are retired"
     )]
     CannotWatch,
     #[error("the standby cannot start: {0}")]
@@ -218,7 +226,7 @@ pub enum Stop {
          standby's cursor, and start the follower on an empty directory"
     )]
     Vanished(String),
-    #[error("the disk is full. The directory can still be restored. Free some space, or lower --size")]
+    #[error("the disk is full. Free some space, or lower --size. You can still restore from this directory")]
     DiskFull,
     #[error("{0}")]
     Disk(io::Error),

@@ -197,8 +197,8 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 
 const NO_VOTE: &str = "This server does not vote any more, so ordering now depends on the other servers. This server \
      keeps serving clients as long as the others form a majority. To recover, keep all servers running, and fix the \
-     disk. Then restart this server with SIGTERM, so that it saves its state. If most servers' journals have failed, \
-     use `ordain stop --all` instead, and start all servers again";
+     disk. Then stop this server with SIGTERM, so that it saves its state, and start it again. If most servers' \
+     journals have failed, use `ordain stop --all` instead, and start all servers again";
 const NO_VOTE_ALONE: &str = "This server does not vote any more. It is the only server, so ordering has stopped. To \
      recover, fix the disk while the server is still running. Then run `ordain stop --all`, which saves its state, and \
      start it again";
@@ -213,10 +213,11 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
         1 => format!("server {}", ids[0]),
         _ => format!("one of servers {}", ids.join(", ")),
     };
-    let otherwise = patience.map_or("There is no time limit (journal.patience = never)".to_owned(), |patience| {
-        let left = seconds(Span::new(patience.get().saturating_sub(waited.get())));
-        format!("Otherwise, ordering resumes without that server in {left} s (journal.patience)")
-    });
+    let otherwise =
+        patience.map_or("Until then, ordering will not resume (journal.patience = never)".to_owned(), |patience| {
+            let left = seconds(Span::new(patience.get().saturating_sub(waited.get())));
+            format!("Otherwise, ordering resumes without that server in {left} s (journal.patience)")
+        });
     format!(
         "ordering is waiting for {whom} as a precaution. The restarted servers form a bare majority, so they might not \
          notice if one of them has an outdated journal. Start the missing server. {otherwise}"

@@ -184,7 +184,10 @@ impl Keeper {
             }
             Saved::InPlace { mark, aside } => {
                 if let Some(aside) = aside {
-                    warn!("the journal in {dir} was not the latest journal, so it was moved to {}", aside.display());
+                    warn!(
+                        "{dir} held an outdated journal, which was moved to {} before the state was saved",
+                        aside.display()
+                    );
                 }
                 let ms = clock::monotonic().since(since).get() / 1_000_000;
                 info!("state saved in {dir}: instance {instance} up to number {last_order}, in {ms} ms");
@@ -230,7 +233,8 @@ fn write_lineage(mut file: LineageFile, dir: &std::path::Path, marks: &Receiver<
             && !is_failing
         {
             warn!(
-                "{}: {cause}. Until this file is written, the server may not detect an outdated journal at startup",
+                "{}: {cause}. The server cannot write this file, which identifies its current journal, so it may not \
+                 detect an outdated journal at its next start. Check the file's disk",
                 file.path().display()
             );
         }

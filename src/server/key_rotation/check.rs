@@ -13,8 +13,8 @@ pub(crate) type AskPeers = dyn Fn([&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ReloadError {
     #[error(
-        "the file is missing a revocation of {0}, so it is out of date or truncated; copy the newest key file here. \
-         To undo the revocation instead, run `ordain key reload --force`"
+        "the file is missing a revocation of {0}, so it is out of date or truncated; copy the newest key file here. If \
+         you meant to accept the revoked keys again, run `ordain key reload --force`"
     )]
     TakesBack(String),
     #[error(
@@ -23,9 +23,9 @@ pub(super) enum ReloadError {
     )]
     Ended,
     #[error(
-        "the file would cut this server off from server {0}. If you skipped a key rotation step, reload every server \
-         with the previous step's key file (*.previous), and then with the new file. Otherwise, check that server {0} \
-         has this cluster's keys"
+        "the file would cut this server off from server {0}, whose keys are not compatible with it. If you skipped a \
+         key rotation step, reload every server with the previous step's key file (*.previous), and then with the new \
+         file. Otherwise, check that server {0} has this cluster's keys"
     )]
     CutsOff(u8),
     #[error(

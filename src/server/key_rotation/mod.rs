@@ -350,7 +350,7 @@ impl Reload {
                 // What was learnt comes into force, but the file counts as refused until it has that too. The keys that
                 // were in force so far stand for the file's contents.
                 let in_file = Box::new(self.ring.clone());
-                let why = format!("{why}. Copy that server's key file here, and reload");
+                let why = format!("{why}. Copy the other server's key file here, and run `ordain key reload`");
                 self.put_in_force(ring, instance_file, saved, stats);
                 stats.error("key_reload", &why);
                 self.refused = Some(Refused { why, keys: Some(in_file) });
@@ -396,7 +396,7 @@ impl Reload {
         match instance_file.follow_keys(&ring, &saved) {
             Ok(()) => self.hand_to_roles(*ring),
             Err(cause) => self.refuse(
-                &format!("the new key could not be recorded in the instance file: {cause}"),
+                &format!("the new key could not be recorded in state_dir (file `instance`): {cause}"),
                 Some(ring),
                 stats,
             ),
@@ -485,8 +485,11 @@ impl Reload {
         let (Ok(keys_text) | Err(keys_text)) = &keys;
         // The remarks on rights that were reloaded already begin with "; ", or are empty.
         let rights = self.rights_answer.clone().unwrap_or_else(|why| format!("; {why}"));
-        let unsaved =
-            if is_saved { "" } else { "; the server has not yet saved its revocations: check the state_dir disk" };
+        let unsaved = if is_saved {
+            ""
+        } else {
+            "; the server has not yet saved its list of revoked keys, so check the disk that holds state_dir"
+        };
         let text: String = format!("{keys_text}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
         if let Some(stream) = self.command_socket.take() {
             socket::answer(&stream, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });

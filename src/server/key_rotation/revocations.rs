@@ -67,7 +67,7 @@ impl Revocations {
         let warning = (!missing.is_empty()).then(|| {
             format!(
                 "{}: this key file is out of date: it {}. This server keeps its own record of revoked keys, so it \
-                 still rejects those keys. Copy the newest key file here, and reload. If you meant to accept those \
+                 rejects them anyway. Copy the newest key file here, and reload. If you meant to accept the revoked \
                  keys again, run `ordain key reload --force`",
                 config.key_path().display(),
                 missing.join(", and ")
