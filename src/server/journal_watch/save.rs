@@ -185,7 +185,7 @@ impl Keeper {
             Saved::InPlace { mark, aside } => {
                 if let Some(aside) = aside {
                     warn!(
-                        "{dir} held an outdated journal, which was moved to {} before the state was saved",
+                        "the journal in {dir} was outdated, so it was moved to {} before the state was saved",
                         aside.display()
                     );
                 }
