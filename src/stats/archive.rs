@@ -54,7 +54,10 @@ impl Stall {
         let limit_s = Duration::from_nanos(STALL_MAX.get()).as_secs();
         let what = match self {
             Self::SendersWait => {
-                format!("no archive is keeping up, so senders get `overloaded` errors for up to {limit_s} s")
+                format!(
+                    "no archive is keeping up, so senders get `overloaded` errors while the cluster waits up to \
+                     {limit_s} s for an archive to catch up"
+                )
             }
             Self::GivenUp => format!(
                 "the archives will have a gap, because they all fell behind. The cluster stopped waiting for them \

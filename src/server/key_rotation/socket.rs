@@ -64,7 +64,7 @@ impl Listener {
                 return Some(stream);
             }
             // That command may have gone already.
-            let _ = stream.write_all(b"!only root and the server's own user may reload it");
+            let _ = stream.write_all(b"!only root and the server's own user may reload the server's keys");
         }
         None
     }
@@ -103,7 +103,8 @@ pub fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<Str
     let mut stream = UnixStream::connect_addr(&address(pid)?)?;
     if u32::try_from(peer(&stream)?.pid()) != Ok(pid) {
         return Err(io::Error::other(
-            "another process has taken over the reload socket; send the server SIGHUP, or restart it",
+            "the keys were not sent, because another process has taken over the reload socket. To load them, send the \
+             server SIGHUP, or restart it",
         ));
     }
     stream.set_write_timeout(Some(TIMEOUT))?;
@@ -120,7 +121,7 @@ pub fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<Str
         _ => {
             sent?;
             read?;
-            Err(io::Error::other("the server closed the connection without answering"))
+            Err(io::Error::other("the server closed the connection without answering; see its log for the result"))
         }
     }
 }

@@ -69,9 +69,9 @@ impl Order {
     pub fn watching(self, device: &Path) -> Self {
         let generation = Generation::open(device).unwrap_or_else(|cause| {
             tracing::info!(
-                "{}: {cause}. Without this device, this server must rely on the other servers to detect that its \
-                 virtual machine was restored from a snapshot. Give this server read access to the device, or set \
-                 `vm_clock` to /dev/null to turn this check off",
+                "{}: {cause}. This device tells a server when its virtual machine is restored from a snapshot. Without \
+                 it, only the other servers can detect such a restore. Give this server read access to the device, or \
+                 set `vm_clock` to /dev/null to turn this check off",
                 device.display()
             );
             None

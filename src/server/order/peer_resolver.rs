@@ -151,7 +151,7 @@ impl PeerResolver {
     fn on_unresolved(&mut self, index: usize, cause: &impl std::fmt::Display, stats: &mut StatsFile) {
         let text = format!(
             "server {}: its name {} does not resolve on this host ({cause}). This server keeps running, and will retry \
-             the lookup until it hears from the server with that name",
+             the lookup until it hears from that server",
             index + 1,
             self.names.host(index)
         );

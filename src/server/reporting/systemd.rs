@@ -153,7 +153,7 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
     match state {
         State::Member if safe == 1 => format!("ordering: member of instance {instance}, epoch {epoch}"),
         State::Member if servers == 1 => {
-            format!("ordering: member of instance {instance}, epoch {epoch}; this server is the only one")
+            format!("ordering: member of instance {instance}, epoch {epoch}; the cluster has no other server")
         }
         State::Member if order.insurance.get() == InForce::Off as u64 => {
             format!(
@@ -178,7 +178,9 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
             format!("recovered instance {instance} from disk; waiting for the other servers")
         }
         State::Learner => format!("catching up with instance {instance}; not accepting requests yet"),
-        State::Lost => format!("lost: instance {instance} has stopped ordering for good; see the log to recover"),
+        State::Lost => {
+            format!("lost: instance {instance} has stopped ordering for good; see the log for recovery steps")
+        }
         State::NoQuorum if remembered != Instance::NONE => {
             format!("orders nothing: waiting to rejoin instance {remembered} through another server")
         }

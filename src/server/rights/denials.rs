@@ -236,7 +236,7 @@ fn line(name: &str, address: SocketAddr, why: Why, keys: &Keyring) -> String {
         Why::Key => {
             let is_revoked = keys.revoked().any(|revoked| revoked == name);
             let cause = if is_revoked {
-                "A key for that principal was revoked"
+                "The client may be using a key that was revoked for that principal"
             } else {
                 "The key may have been derived from a different cluster key"
             };

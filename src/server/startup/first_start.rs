@@ -72,8 +72,8 @@ impl Marker {
         }
         if last != self.state_dir && last.join("instance").exists() {
             return Some(format!(
-                "the server last ran with state_dir {}. If its systemd unit sets state_dir, pass the same --set option \
-                 to this command",
+                "the server last ran with state_dir {}, but this command uses a different directory. If the server's \
+                 systemd unit sets state_dir, pass the same --set option to this command",
                 last.display()
             ));
         }

@@ -352,7 +352,11 @@ impl fmt::Display for Assembly {
         let bytes = self.bytes();
         writeln!(f, "allocated {} MiB for tables, rings and buffers ({bytes} bytes)", bytes.div_ceil(1 << 20))?;
         if self.table.spare > 0 {
-            writeln!(f, "catching up by state transfer needs another {} MiB", self.table.spare.div_ceil(1 << 20))?;
+            writeln!(
+                f,
+                "if this server has to catch up by state transfer, it will need another {} MiB of memory",
+                self.table.spare.div_ceil(1 << 20)
+            )?;
         }
         write!(f, "{}", self.table.pages)
     }

@@ -124,7 +124,10 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let fix = objection.fix();
     let outlook = match plan.config.servers().len() {
         1 => "The server will not start a new order, because that could reuse order numbers",
-        _ => "The server can join a running cluster, but will not form a new one, which could reuse order numbers",
+        _ => {
+            "The server can join a running cluster, but will not form a new one, because a new cluster could reuse \
+             order numbers"
+        }
     };
     format!("{}: this server found {what}. {outlook}. What to do: {fix}", dir.display())
 }
@@ -363,7 +366,8 @@ impl<'a> Recovery<'a> {
         }
         if let Some(aside) = aside {
             text += &format!(
-                ". The rejected journal was moved to {}; delete that directory once the cluster is ordering again",
+                ". The rejected journal was moved to {}; keep that directory until the cluster is ordering again, and \
+                 then delete it",
                 aside.display()
             );
         }
@@ -410,8 +414,8 @@ impl<'a> Recovery<'a> {
             return whole;
         }
         let text = format!(
-            "the journal in {dir} may run out of disk space. Its checkpoints include the payloads that the server \
-             holds in memory, and the disk is up to {} MiB too small for them. Free up disk space, or lower \
+            "the journal in {dir} may run out of disk space. The journal periodically saves the payloads that the \
+             server holds in memory, and the disk is up to {} MiB too small for them. Free up disk space, or lower \
              ledger.retain_data and ledger.backlog",
             shortfall.div_ceil(1 << 20)
         );

@@ -323,14 +323,16 @@ impl Alarms {
             Change::Begun => info!("server {} {AWAITS_SYNC}", self.id),
             Change::Over(after) if is(SyncWait::EndedUnsynchronised) => {
                 let text = format!(
-                    "this host's clock may not be synchronized, but the server stopped waiting for it after {} s. \
-                     Check the host's time service. If the host has no time service, set clock.sync_wait = 0s to skip \
-                     the wait",
+                    "this host's clock may not be synchronized, but the server stopped waiting for it after {} s, and \
+                     continues anyway. Check the host's time service. If the host has no time service, set \
+                     clock.sync_wait = 0s to skip the wait",
                     seconds(after)
                 );
                 stats.warn("clock_not_synchronised", &text);
             }
-            Change::Over(after) => info!("cluster time started after a wait of {} s", seconds(after)),
+            Change::Over(after) => {
+                info!("cluster time started after a wait of {} s for clock synchronization", seconds(after))
+            }
         }
     }
 
@@ -609,8 +611,8 @@ fn awaiting_message(ids: &[String]) -> String {
 fn remembering_message(instance: Instance) -> String {
     format!(
         "waiting to rejoin the cluster: no member of instance {instance} is reachable. Start the other servers. If \
-         most servers crashed without a journal, the cluster's state is lost, and this log will explain what to do \
-         once a majority is running"
+         most servers crashed without a journal, the cluster's state is lost. In that case, recovery steps will appear \
+         in this log once a majority of the servers are running"
     )
 }
 
@@ -709,8 +711,8 @@ fn clock_message(why: Option<Reason>) -> String {
         _ => "check that the other servers are running, and that UDP traffic from all their ports reaches this server",
     };
     format!(
-        "cluster time is not trusted on this server: {}. To fix this, {fix}. Until then, the order is still correct, \
-         but detecting a failed server takes twice as long",
+        "cluster time is not trusted on this server: {}. The order is still correct, but detecting a failed server \
+         takes twice as long. To fix this, {fix}",
         why.map_or("the reason is not known", Reason::words)
     )
 }
@@ -719,9 +721,9 @@ fn clock_message(why: Option<Reason>) -> String {
 fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) -> String {
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
-        "retention is too short: transactions stay in memory for only {} s, but should stay for at least {} s (twice \
-         a client's default timeout). A retry of an older transaction {verb} refused with window_exceeded. If the \
-         retry has no retry token, the transaction may be ordered twice. Raise {settings} on all servers",
+        "retention is too short: transactions stay in memory for only {} s, but should stay for at least {} s (twice a \
+         client's default timeout). A retry of an older transaction {verb} refused with window_exceeded. If such a \
+         retry has no retry token, the transaction may instead be ordered twice. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )
@@ -786,8 +788,8 @@ const fn fix(why: Refusal) -> &'static str {
         }
         Refusal::TxDiffers => "a client is reusing a transaction id with different participants or a different payload",
         Refusal::Malformed => {
-            "a client is sending invalid requests; see its log for details. The client may be naming participants that \
-             write.allowed forbids, or using a feature that an older server does not support"
+            "a client is sending invalid requests; see the client's log for details. The client may be naming \
+             participants that write.allowed forbids, or using a feature that an older server does not support"
         }
         _ => "a client is violating the rules of its session; see the client's log for the refused request",
     }

@@ -288,7 +288,7 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "a transaction was waiting for it, or it could not hear its peers"
+            "that server either held up a transaction or could not hear its peers"
         };
         format!(" (for {} us, {what}; the failure timeout is {} us)", us(waited), us(bound))
     })
@@ -438,9 +438,9 @@ fn too_old_message(server: ServerId) -> String {
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its --drop-after rule, because the reader made no progress while the backlog or the \
-         archives were full. That reader may miss transactions, and must register again. `ordain participant list` \
-         shows the readers that are still registered"
+        "{last} was dropped by its --drop-after rule, because the reader that uses this cursor made no progress while \
+         the backlog or the archives were full. That reader may miss transactions, and must register again. `ordain \
+         participant list` shows the readers that are still registered"
     )
 }
 
@@ -503,11 +503,11 @@ fn reason_message(why: SnapshotReason) -> String {
             )
         }
         SnapshotReason::NoRoom { epoch } => {
-            format!("its buffer is too small for the messages that would bring it up to epoch {epoch}")
+            format!("the messages that it needs to catch up to epoch {epoch} do not fit in its buffer")
         }
-        SnapshotReason::Overtaken => "the copied snapshot was out of date before it could be used".to_owned(),
-        SnapshotReason::Unanswered => "the server that was sending it a snapshot stopped responding".to_owned(),
-        SnapshotReason::Refused => "the snapshot that it copied is inconsistent".to_owned(),
+        SnapshotReason::Overtaken => "the state that it copied was out of date before it could be used".to_owned(),
+        SnapshotReason::Unanswered => "the server that was sending the state stopped responding".to_owned(),
+        SnapshotReason::Refused => "the state that it copied is inconsistent".to_owned(),
         SnapshotReason::Restored { witness: None } => {
             "the hypervisor reports that its virtual machine was restored from a snapshot".to_owned()
         }

@@ -38,7 +38,8 @@ impl FileRestorer {
             let text = format!(
                 "some files in {} were removed or damaged, and have been rewritten: {}. If a disk was mounted over \
                  this directory, restart this server. If a cleanup job deleted the files, exclude state_dir from that \
-                 job. If all servers restart without their `instance` file, order numbers may start again from 1",
+                 job. The `instance` file must be kept: if all servers restart without it, order numbers may start \
+                 again from 1",
                 server.memory.dir().display(),
                 restored.join(", ")
             );

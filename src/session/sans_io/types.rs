@@ -143,7 +143,9 @@ impl fmt::Display for SubmitError {
         match self {
             Self::Full => write!(f, "too many requests are in flight; try again after a request completes"),
             Self::NoSession => write!(f, "no session is open yet"),
-            Self::InstanceChanged(instance) => write!(f, "{}; call accept_instance first", OtherOrder(*instance)),
+            Self::InstanceChanged(instance) => {
+                write!(f, "{}. Call accept_instance before you send again", OtherOrder(*instance))
+            }
             Self::Participants { got, most } => write!(f, "{got} participants; 1 to {most} are allowed"),
             Self::Depth { got } => write!(f, "history depth {got}; the maximum is {HISTORY_MAX}"),
         }
