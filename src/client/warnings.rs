@@ -49,8 +49,8 @@ impl Warnings {
         if usize::from(actual) != listed {
             self.say(format_args!(
                 "this client may stop working when a server fails, because the cluster has {actual} servers and the \
-                 client's address list has {listed}. Give the client the addresses of all servers, starting with \
-                 server 1"
+                 client's address list has {listed}. Give the client the addresses of all servers, in the order of \
+                 their ids"
             ));
         }
     }

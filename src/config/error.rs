@@ -160,7 +160,10 @@ pub enum ConfigFault {
         port: u16,
     },
     /// Encryption together with `auth = "none"`.
-    #[error("{0}: encryption needs a secret key; remove auth = \"none\", or set encryption = \"off\"")]
+    #[error(
+        "{0}: encryption needs a secret key, but auth = \"none\" turns keys off; remove that setting, or set \
+         encryption = \"off\""
+    )]
     EncryptionWithoutKey(ValueSource),
     /// A fault-injection setting that is not explicitly enabled.
     #[error("{place}: {key} = {value} injects a fault; remove this setting, or set {aloud} = true if this is a test")]

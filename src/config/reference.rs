@@ -30,19 +30,20 @@ beat = "5ms"           # the setting broadcast.beat
 | override a value with a variable (`--set` wins) | `ORDAIN_SET_BROADCAST_BEAT=5ms`, `ORDAIN_SET_SERVER_1_HOST=db-1` |
 
 A duration needs a unit: `ns`, `us`, `ms`, `s`, `min`, `h`, `d` or `w`. A size is in bytes, `KiB`, `MiB`, `GiB` or
-`TiB`. A relative path starts at the directory of the file, which may be in UTF-8 or UTF-16.
+`TiB`. A relative path is resolved against the file's directory. The file may be encoded in UTF-8 or UTF-16.
 
-A value reads the same in the file, after `--set` and in a variable. A flag is `true`, `yes`, `on` or `1`, or the
-opposite. Words such as `none` may be in any letter case, but names and paths keep theirs. One pair of quotes around a
-value is ignored, and so is a comma at the end of a list. A value with two possible meanings, such as `5m`, is refused.
+Values have the same syntax in the file, after `--set` and in an environment variable. A boolean is `true`, `yes`, `on`
+or `1`, or else `false`, `no`, `off` or `0`. Keywords such as `none` are case-insensitive, but names and paths are
+case-sensitive. One pair of quotes around a value is ignored, and so is a comma at the end of a list. A value with two
+possible meanings, such as `5m`, is refused.
 
 A server reads its settings at start, so [change them by a rolling restart](../operate/operating.md#change-a-setting).
-Only [the lists of rights](../operate/security.md#access-control) are also read at a reload.
+Only [the access lists](../operate/security.md#access-control) can also be reloaded while the server runs.
 Servers may have different values, except for the settings that are marked:
 
-- **Same on all servers**: servers with different values refuse each other.
+- **Same on all servers**: servers with different values refuse to work together.
 - **Agreed**: a new value takes effect once all servers have it.
-- **Announced**: values may differ once the cluster has formed, unless a server runs the oldest supported release.
+- **Announced**: values must match while the cluster first forms, or if a server runs the oldest supported release.
 "#;
 
 /// A paragraph, wrapped at spaces outside code spans.

@@ -187,7 +187,10 @@ pub fn lock_again() {
         return;
     }
     if let Err(cause) = mlockall(*flags) {
-        tracing::warn!("newly allocated memory is not locked ({cause}); to allow locking, set `ulimit -l unlimited`");
+        tracing::warn!(
+            "newly allocated memory is not locked ({cause}), so it may be swapped out; to allow locking, \
+             set `ulimit -l unlimited`"
+        );
     }
 }
 

@@ -101,7 +101,7 @@ const TRUST: &str = "If you suspect that the other replicas are the faulty ones,
     which explains how to keep this replica's data with `trust_through`";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
-    f.write_str("this replica is stopping because it differs from its service: ")?;
+    f.write_str("this replica is stopping because it differs from its service's recorded outcomes: ")?;
     match how {
         Difference::Raised(reason) => write!(
             f,
@@ -123,9 +123,9 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         Difference::OtherResultsOrDeclines => write!(
             f,
             "its results or decline messages up to transaction {order} differ from those of the replica that voted \
-             first. If the cause is just a reworded decline message, the data is intact. Deploy the new text to all \
-             replicas, and start this replica with `trust_through` set to {order}, or higher if later calls were also \
-             declined with the old text. If you reworded nothing, follow \"A replica has stopped\" in \
+             first. If the cause is just a reworded decline message, the data is intact. In that case, deploy the new \
+             text to all replicas, and start this replica with `trust_through` set to {order}, or higher if later \
+             calls were also declined with the old text. If you reworded nothing, follow \"A replica has stopped\" in \
              docs/operate/services.md"
         ),
         Difference::OtherResults => write!(
@@ -147,7 +147,11 @@ impl fmt::Display for ServeError {
             ),
             Self::Subscription(error) => write!(f, "{error}"),
             Self::Cursor(error @ RegistryError::MayNotAdminister(id)) => {
-                write!(f, "{error}, or run `ordain participant add {id} --cursor NAME` with this replica's name")
+                write!(
+                    f,
+                    "cannot register this replica: {error}, or run `ordain participant add {id} --cursor NAME` \
+                     with this replica's name"
+                )
             }
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
             Self::Outcome(OutcomeError::Changed) => f.write_str(
@@ -163,7 +167,11 @@ impl fmt::Display for ServeError {
             ),
             Self::Together(text) => f.write_str(text),
             Self::Vote(error) => write!(f, "this replica cannot vote: {error}"),
-            Self::VotesGone => write!(f, "this replica needs votes that the servers no longer have; {REBUILD}"),
+            Self::VotesGone => write!(
+                f,
+                "this replica is too far behind to catch up: it needs votes that the servers \
+                 no longer have; {REBUILD}"
+            ),
         }
     }
 }

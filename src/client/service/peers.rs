@@ -255,6 +255,9 @@ pub(super) fn report_stop(settings: &Settings) {
         registry.add_cursor(votes::stopped_cursor(settings.cursor), CursorOptions::default())
     };
     if let Err(error) = report() {
-        settings.warn(format_args!("could not tell the servers that this replica has stopped: {error}"));
+        settings.warn(format_args!(
+            "could not tell the servers that this replica has stopped, so `ordain status` may \
+             not report the stop. Cause: {error}"
+        ));
     }
 }

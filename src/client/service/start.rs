@@ -177,9 +177,9 @@ impl Start {
             Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
             Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
                 settings.warn(format_args!(
-                    "this replica's store depends on a vote that the cluster has lost (order number {}). The cluster \
-                     still has the calls. Start the replica from an older copy of the store, so that it applies those \
-                     calls again",
+                    "this replica cannot start, because its store depends on a vote (order number {}) that the cluster \
+                     lost in a restore or rollback. The cluster still has the calls that were voted on. Start the \
+                     replica from an older copy of the store, so that it applies those calls again",
                     votes.bookmark().landmark.order
                 ));
                 return Err(error.into());

@@ -79,8 +79,9 @@ impl Together {
         }
         Err(format!(
             "the starting time of `together` (`together_since_ns` in Python) is too late; it must be at most \
-             {together_at} nanoseconds since 1970. This shard already commits together with other shards, and a later \
-             starting time would make it commit alone again. Keep the original starting time, even when you add a shard"
+             {together_at} nanoseconds since 1970. This shard already commits together with other shards, and with \
+             this starting time it would go back to committing alone. Keep the original starting time, even when you \
+             add a shard"
         ))
     }
 

@@ -161,8 +161,8 @@ fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) ->
     f.write_str(if is_stalled {
         "the servers that answer have no quorum; see `ordain status`"
     } else {
-        "check whether the servers are down or have too many subscribers. Then check the addresses, the client ports \
-         (UDP) and any firewall. Finally, check that the key belongs to this cluster and is not revoked"
+        "the servers may be down or have too many subscribers. If neither is the case, check the addresses, the client \
+         ports (UDP) and any firewall. Finally, check that the key belongs to this cluster and is not revoked"
     })
 }
 
@@ -214,8 +214,8 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::Forbidden => write!(
                 f,
-                "the servers denied this key read access; an operator can grant access in `read.allowed`. A monitor \
-                 key can only read status, regardless of that setting"
+                "the servers denied this key read access; an operator can grant access in `read.allowed`. If this is a \
+                 monitor key, use a client key instead, because a monitor key can only read status"
             ),
             Self::MayNotAct => write!(
                 f,

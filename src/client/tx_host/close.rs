@@ -44,8 +44,8 @@ impl Client {
         let undecided = lost.iter().filter(|(_, error)| error.is_undecided()).count();
         let named: Vec<_> = lost.iter().take(NAMED_MAX).map(|(tx, _)| tx.to_string()).collect();
         self.warnings.say(format_args!(
-            "closing the client abandoned {} of its transactions: {}{}. Of these, {undecided} may still be ordered. \
-             Collect all results before you close a client. The first error was: {first}",
+            "closing the client abandoned {} of its transactions: {}{}. Of these, {undecided} may still be ordered. To \
+             avoid this, collect all results before you close a client. The first error was: {first}",
             lost.len(),
             named.join(", "),
             if lost.len() > NAMED_MAX { " and more" } else { "" }

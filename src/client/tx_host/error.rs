@@ -194,14 +194,14 @@ impl fmt::Display for OrderError {
             Self::WindowExceeded => write!(
                 f,
                 "the servers can no longer tell whether the transaction was ordered, usually because the first attempt \
-                 was too long ago. Check whether the participants have received the transaction. A retry can also get \
-                 this error if its key has lost write access to the participants"
+                 was too long ago. Another possible cause is that the client's key has lost write access since that \
+                 attempt. Check whether the participants have received the transaction"
             ),
             Self::SessionUnknown => {
                 write!(
                     f,
-                    "the servers do not recognise sessions that they have just opened; retry later. If this persists, \
-                     check the servers' clocks and session tables"
+                    "the servers do not recognise sessions that they have just opened for this client, so nothing was \
+                     ordered; retry later. If this persists, check the servers' clocks and session tables"
                 )
             }
             Self::SessionsFull => write!(
@@ -233,7 +233,8 @@ impl fmt::Display for OrderError {
             Self::Malformed(None) => write!(
                 f,
                 "not allowed: either write.allowed does not let this key write to these participants, or the cluster \
-                 does not support payloads yet. To get the exact reason, use the client's `send` or `next_sent` method"
+                 does not support this payload until all servers are upgraded. To get the exact reason, use the \
+                 client's `send` or `next_sent` method"
             ),
             Self::InstanceChanged(instance) => {
                 write!(f, "{}", OtherOrder(*instance))

@@ -208,9 +208,9 @@ fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, 
     write!(
         f,
         "a payload of {len} bytes is too large, because it would fill more than half of the quota of {owner}. Send a \
-         smaller payload, or raise the quota with `ordain participant add {argument} --quota {quota_kib}KiB`, which is \
-         enough for any payload (add --cursor NAME for a named cursor). If you never set a quota, the limit comes from \
-         ledger.backlog, so raise that setting on all servers instead"
+         smaller payload, or raise the quota with `ordain participant add {argument} --quota {quota_kib}KiB` (add \
+         --cursor NAME for a named cursor). That quota is enough for any payload. If you never set a quota, the \
+         default comes from ledger.backlog, so raise that setting on all servers instead"
     )
 }
 
@@ -270,9 +270,9 @@ impl fmt::Display for SendError {
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
-                "the restored cluster (instance {running}) does not have this transaction. The cluster was restored \
-                 from {cut}, and all later transactions were lost. Undo the lost transactions at the participants. \
-                 Then resend this transaction with the same id, using a new client and a new retry token"
+                "the restored cluster (instance {running}) does not have this transaction. The restore kept the \
+                 transactions up to {cut}, and discarded all later ones. Undo the discarded transactions at the \
+                 participants. Then resend this transaction with the same id, using a new client and a new retry token"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,

@@ -35,9 +35,9 @@ const LOCK_TIMEOUT: Span = Span::secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceFileError {
     /// The file is damaged.
-    #[error("{}: the file is damaged ({what}), so this server cannot tell which cluster state it belongs to. Restore \
-        the file from a copy. If all servers have lost their state, you can instead start an empty cluster with \
-        `ordain new-instance --config FILE --id N --yes ID`, where ID is the old instance's id from the other \
+    #[error("{}: the file is damaged ({what}), so this server cannot tell which instance of the cluster it belongs to. \
+        Restore the file from a copy. If all servers have lost their state, you can instead start an empty cluster \
+        with `ordain new-instance --config FILE --id N --yes ID`, where ID is the old instance's id from the other \
         servers' logs", .path.display())]
     Damaged {
         /// The file.
@@ -74,8 +74,8 @@ pub enum InstanceFileError {
     /// The file of another instance has appeared while the server runs.
     #[error(
         "{}: this server did not update the file, because the file changed after startup and now belongs to another \
-         cluster state (instance {found}). If the file's disk was mounted after this server started, restart this \
-         server",
+         instance of the cluster (instance {found}). If the file's disk was mounted after this server started, restart \
+         this server",
         .path.display()
     )]
     #[non_exhaustive]

@@ -30,8 +30,8 @@ impl fmt::Display for FreshError {
             Self::OtherHistory(error) => {
                 write!(
                     f,
-                    "this database does not match the cluster's transaction history. Read from another replica. Cause \
-                     of the mismatch: {error}"
+                    "this database does not match the cluster's transaction history, so read from another replica \
+                     until this one is repaired. Cause of the mismatch: {error}"
                 )
             }
             Self::Forbidden(id) => write!(
