@@ -28,9 +28,10 @@ const CHECK_EXAMPLE: &str = "Examples:
   ordain config check --id 2
 
 The command checks this host's addresses, memory, ports, disk space, journal, archive directory and permissions. It \
-also checks the number of servers in the file. It is safe to run while the server is running, and exits with the same \
-status as `serve` would. If none of the servers is configured for this host, the command checks only the file, and \
-prints a warning. It does not check the resource limits of a systemd unit, or whether AF_XDP can be attached.";
+also checks that the number of servers in the file has not changed. It is safe to run while the server is running, and \
+exits with the same status as `serve` would. If none of the servers is configured for this host, the command checks \
+only the file, and prints a warning. It does not check the resource limits of a systemd unit, or whether AF_XDP can be \
+attached.";
 const SHOW_EXAMPLES: &str = "Examples:
   ordain config show d/ordain.toml
   ordain config show d/ordain.toml --set ledger.profile=laptop --json";
@@ -159,7 +160,7 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
     if let Some(id) = (running - listed).into_iter().next() {
         return Err(Error::usage(format!(
             "{path}: server {id} runs on this host, but is not listed in the file. Add server {id} back to the list of \
-             servers. To resize the cluster, use `ordain restore --lossless` instead"
+             servers. Editing that list does not resize the cluster; to resize it, use `ordain restore --lossless`"
         )));
     }
     let present = running | hosts.here;

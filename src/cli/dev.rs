@@ -123,7 +123,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let still_running = servers.processes.running();
         for id in running.iter().filter(|id| !still_running.contains(id)) {
             out::note(format_args!(
-                "ordain: server {id} has exited; its log is {}",
+                "ordain: server {id} has exited and will not be restarted; its log is {}",
                 servers.processes.log_path(*id).display()
             ));
         }

@@ -26,8 +26,8 @@ const EXAMPLES: &str = "Examples:
 A journal is reported as damaged if it has lost data that was already synced. A torn tail (a final write that a crash \
 interrupted) is not damage, because that write was never synced.
 
-To detect an outdated copy of a journal, `check` needs the `lineage` file in the server's state directory. Without \
-that file, an outdated copy is reported as intact.
+To detect an outdated copy of a journal, `check` needs the `lineage` file in the server's state directory, which \
+records the journal that the server used last. Without that file, an outdated copy is reported as intact.
 
 For an archive, `check` verifies every byte. It also verifies that no order number is missing, and that the files do \
 not contain conflicting histories.
@@ -155,7 +155,8 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
         let missing = if dir.exists() { "" } else { " (that path does not exist)" };
         return Err(Error::no(format!(
             "there is no journal or archive in {}{missing}. Specify a server's journal.dir, archive.dir or state \
-             directory. With journal.on = false, there is nothing to check until the server has stopped cleanly",
+             directory. If journal.on = false, the server saves its state only at a clean shutdown, so there is \
+             nothing to check until then",
             report.dir
         )));
     } else {
@@ -243,7 +244,9 @@ impl Report {
                  would forget votes that the other servers rely on"
             ),
             (None, None) => {
-                "INCOMPLETE: the journal has no complete checkpoint, so nothing can be recovered from it".to_owned()
+                "INCOMPLETE: the journal has no complete checkpoint (a full copy of the server's state), so nothing \
+                 can be recovered from it"
+                    .to_owned()
             }
             (None, Some(_)) if self.outdated => {
                 "OUTDATED: this is an old copy; the server has since written a newer journal".to_owned()

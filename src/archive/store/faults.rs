@@ -204,9 +204,9 @@ impl<F: Files> Store<F> {
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
                 "{} files were renamed to end in .lost, because a rollback replaced their transactions with another \
-                 history. If you need these files, copy them elsewhere, because they are deleted first when space \
-                 runs low. `ordain journal export` shows their contents. The rollback was detected because transaction \
-                 {} in these files conflicts with the cluster's transaction {}",
+                 history. They contain transaction {}, but the cluster now has transaction {}. These files will be \
+                 deleted first when space runs low, so copy them elsewhere if you need them. `ordain journal export` \
+                 shows their contents",
                 forks.len(),
                 fork.theirs,
                 fork.ours

@@ -137,9 +137,9 @@ impl<F: Files> Store<F> {
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
                 "the copied files with order numbers {newly_marked} are being ignored, because their transactions may \
-                 have been rolled back. Copy the later archive files too, so that the server can check for a rollback. \
-                 If you are sure that there was no rollback, you can instead delete the empty *.unproven file that \
-                 marks each ignored file"
+                 have been rolled back. The server can rule that out only if the files connect to its own history, so \
+                 copy the later archive files too. If you are sure that there was no rollback, you can instead delete \
+                 the empty *.unproven file that marks each ignored file"
             ));
         }
         for (name, marker) in obsolete {

@@ -261,7 +261,7 @@ impl<F: Files> Store<F> {
         let gone = &survey.gone;
         self.log.notes.push(format!(
             "the slowest subscriber of {whose} cannot catch up, because it needs transactions that are missing from \
-             every server's archive. The missing numbers are {gone}"
+             every server's archive. The missing order numbers are {gone}"
         ));
     }
 

@@ -45,7 +45,8 @@ pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error
                 return Ok(());
             }
             Err(Error::no(format!(
-                "the copied journal is incomplete or damaged; for details, run `ordain journal check {}`",
+                "the source journal is incomplete or damaged, and so is the copy; for details, run `ordain journal \
+                 check {}`",
                 out::quoted(from)
             )))
         }

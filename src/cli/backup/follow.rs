@@ -215,8 +215,8 @@ impl Host for Process<'_> {
     fn header(&self, instance: Instance) -> Header {
         let revoked = self.site.revoked(&[], &[]).unwrap_or_else(|problem| {
             tracing::warn!(
-                "backups may be missing some key revocations, so a restored cluster might accept a revoked key. The \
-                 backups include only the revocations in the key file, because the others could not be read: {problem}"
+                "backups may be missing some key revocations, so a restored cluster might accept a revoked key. Only \
+                 the revocations in the key file are included, because of this error: {problem}"
             );
             Revoked::of_keys(&self.site.ring)
         });

@@ -54,8 +54,8 @@ the cluster has been reinitialized, --keep also keeps the last backup from befor
 
 The command needs the cluster key. The file is not encrypted, and only its owner may read it. It includes the key \
 revocations that this host knows about. It does not include the keys or the configuration, so back those up \
-separately. If the command fails, its output is unusable, so use `set -o pipefail` when you run it in a pipeline. See \
-`ordain journal export` and `ordain restore`.
+separately. In a pipeline, use `set -o pipefail`, or you may not notice that the command failed and left an unusable \
+backup. See `ordain journal export` and `ordain restore`.
 
 With --follow, the command runs as a follower, which keeps a standby directory ready for `ordain restore` at a second \
 site. The follower takes a backup, and then writes every later transaction to the directory until you stop it. The \
@@ -162,8 +162,7 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
             "ordain: warning: the backup may be missing some key revocations, so a restored cluster might accept a \
-             revoked key. The backup includes only the revocations in the key file, because the others could not be \
-             read: {problem}"
+             revoked key. Only the revocations in the key file are included, because of this error: {problem}"
         ));
         Revoked::of_keys(&site.ring)
     });

@@ -90,8 +90,8 @@ impl Servers {
         if !is_in_time {
             out::note(
                 "ordain: warning: the servers' archives are not ready yet, because the disk is slow. You can use the \
-                 cluster now, but it may have capacity for fewer services. Each service that starts before the \
-                 archives are ready reserves server memory for its backlog",
+                 cluster now, but a service that starts before the archives are ready reserves server memory for its \
+                 backlog. This leaves capacity for fewer services",
             );
         }
         Ok(())

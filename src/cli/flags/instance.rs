@@ -44,9 +44,9 @@ pub(crate) fn differs(given: Instance, running: Instance) -> Error {
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
         "server {server} reports instance {named}, but most of this cluster's servers report a different id. First \
-         check whether the address of server {server} leads to another cluster. If so, stop nothing: correct the \
-         address, and give that cluster its own key. If the address is right, the server missed an `ordain restore`, \
-         so stop server {server} and run `ordain install-successor` on its host"
+         check whether the address of server {server} leads to another cluster. If so, do not stop any server; \
+         correct the address, and give that cluster its own key. If the address is right, the server missed an \
+         `ordain restore`, so stop server {server} and run `ordain install-successor` on its host"
     )
 }
 

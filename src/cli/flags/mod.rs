@@ -165,7 +165,8 @@ fn listed_hosts(origin: &str, list: &[String]) -> Result<Vec<(String, u16)>, Err
     let hosts = hosts.map_err(|why| Error::usage(format!("{origin}: {why}")))?;
     if !matches!(hosts.len(), 1 | 3 | 5 | SERVERS_MAX) {
         return Err(Error::usage(format!(
-            "{origin}: {} addresses were given, but a cluster has 1, 3, 5 or 7 servers; list all of them",
+            "{origin}: {} addresses were given, but a cluster has 1, 3, 5 or 7 servers; list every server of your \
+             cluster",
             hosts.len()
         )));
     }

@@ -31,8 +31,8 @@ const EXAMPLES: &str = "Examples:
 
 You can compare just two logs, but you need at least 5 runs on each side to tell a real change from noise. Alternate \
 the runs (old, new, old, new, ...), so that other activity on the machine affects both sides equally. If nothing has \
-changed, the chance of a false alarm is at most 1 in 200. The `longest host hiccup` row shows the longest pause of the \
-load generator's host, and is for information only.
+changed, the chance that the command still reports a difference is at most 1 in 200. The `longest host hiccup` row \
+shows the longest pause of the load generator's host, and is for information only.
 
 The exit status is 1 if the later runs (--after) are slower than the earlier runs (--before). It is also 1 in these \
 cases:
@@ -93,7 +93,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
         return Err(Error::usage(format!(
-            "nothing to compare: every log must have at least {needed} latencies with the same tag"
+            "nothing to compare: no series of latencies (tag) has at least {needed} values in every log"
         )));
     }
     let names = before.iter().chain(after).map(|path| path.display().to_string());

@@ -47,7 +47,7 @@ increases it.
 
 A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. An \
 unanswered request is logged when its --timeout expires, not when it was sent. Requests that are still waiting at the \
-end of the log or the selected period also count as unanswered, if they have waited for the whole last second.
+end of the log or the selected period also count as unanswered, if they were already waiting when its last second began.
 
 A log is reported as `unfinished` if the load test was killed or is still running, or if the file was truncated. Such \
 a log does not include the requests that were in flight, so `losses_counted` is false in the JSON output. If you stop \

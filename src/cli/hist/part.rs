@@ -154,8 +154,8 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     }
     if source.assumed_base.is_some() {
         note(
-            "no header gives the start time of the first rows, so they are assumed to come immediately before the rows \
-             that follow the first header",
+            "no header gives the start time of the rows at the top of the file, so they are assumed to end where the \
+             rows with a known time begin",
         );
     }
     if source.log.is_cut {

@@ -137,7 +137,7 @@ impl Grants {
         let has_fixed_rights = name == LOCAL || name.starts_with(MONITOR);
         if is_any_given && has_fixed_rights {
             return Err(Error::usage(format!(
-                "the rights of {name} are built in and cannot be changed; choose another name"
+                "the name {name} is reserved, and its rights are built in and cannot be changed; choose another name"
             )));
         }
         let before = Config::text(path)?;
@@ -150,14 +150,15 @@ impl Grants {
             let list = row.value.as_str();
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
                 let origin = &in_force.origin;
-                let why = format!("is set by {origin}, which overrides the file; add the client to that value instead");
+                let why =
+                    format!("is set by {origin}, which overrides the file; grant the right in that override instead");
                 return Err(refusal(path, key, &why));
             }
             if list == "all" {
                 open_lists.push(format!("{key} is `all`"));
             } else if inherits(list) {
                 let parent = if right == Right::Act { "read.allowed" } else { "act.allowed" };
-                open_lists.push(format!("{key} is `{INHERIT}` (from {parent})"));
+                open_lists.push(format!("{key} is `{INHERIT}` (it gives rights to the clients in {parent})"));
             }
             edit.set_right(path, right, &row, name, ids)?;
         }
@@ -220,9 +221,9 @@ impl Edit {
                 path,
                 key,
                 &format!(
-                    "is `{list}`, and this command will not change that, because other clients could lose their \
-                     access. Edit {key} by hand: list the clients that need this right, or set it to `none`. Then run \
-                     this command again"
+                    "is `{list}`, and replacing that value could take access away from other clients. Edit {key} by \
+                     hand: list the other clients that need this right, or set it to `none` if there are none. Then \
+                     run this command again"
                 ),
             ));
         }
@@ -237,7 +238,7 @@ impl Edit {
         self.after =
             template::with_value(&self.after, key, if list.is_empty() { "none" } else { &list }).ok_or_else(|| {
                 let section = key.trim_end_matches(".allowed");
-                refusal(path, key, &format!("is not in the file's [{section}] section; set `allowed` there"))
+                refusal(path, key, &format!("is not in the file's [{section}] section; set `allowed` there, and retry"))
             })?;
         Ok(())
     }

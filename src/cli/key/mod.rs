@@ -53,9 +53,9 @@ To undo a step, restore the key file from FILE.previous, copy it to the other ho
 `end` or `revoke`, you must reload with `ordain key reload --force`.
 
 Make sure that every host has the current key file. A server that starts with an empty disk and an outdated key file \
-may accept revoked keys. It can learn the missing revocations from its peers only if there are at most eight, and it \
-already knows those clients' names. `ordain status --check` can also miss a conflict between two key files: if one \
-has at least eight more revocations, the check assumes that it includes all those of the other.";
+may accept revoked keys. Such a server learns the missing revocations from its peers only if there are at most eight \
+of them and it already knows the revoked clients' names. `ordain status --check` can also miss a conflict between two \
+key files: if one has at least eight more revocations, the check assumes that it includes all those of the other.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -173,7 +173,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             if !force {
                 ready::to_end(&witness(*stdin)?, KeyId::of(new_keys.current()), *quiet_for)?;
             }
-            let next_step = "delete any old `ordain keygen --participant` keys from the participants' hosts";
+            let next_step = "delete any old keys made with `ordain keygen --participant` from the participants' hosts";
             (new_keys, "removed the old key".to_owned(), next_step)
         }
         Step::Revoke { name, force, .. } => {

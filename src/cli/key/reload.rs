@@ -95,8 +95,8 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
             "{name} is not accepting reload requests. Check that the server has finished starting and is running in \
-             this network namespace. A server of an older release cannot reload, so restart it instead, once `ordain \
-             status --check` says that a server may be stopped"
+             this network namespace. If the server runs an older release that cannot reload keys, wait until `ordain \
+             status --check` says that a server may be stopped, and then restart it"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
             "{name} did not answer in time, but may still load the keys; check the server's disk, and run `ordain \

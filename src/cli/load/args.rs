@@ -28,9 +28,9 @@ transactions sooner. Every participant id that the test uses stays in the server
 ledger.participants. Each simulated client (--clients) also occupies a session during the test.
 
 Latency is measured from the time a request was scheduled to be sent, so stalls are included. The measurement ends \
-when a server answers. A provisional answer also ends it, although the servers may correct that answer later. With \
---workload subscribers, the measurement ends when the last subscriber has read the transaction. For a call, it ends \
-when the result arrives.
+when a server answers. This includes a provisional answer, which gives a place that the servers may still correct. \
+With --workload subscribers, the measurement ends when the last subscriber has read the transaction. For a call, it \
+ends when the result arrives.
 
 A refused or unanswered request is `lost`, and counts as slower than any answered request. In JSON, \
 offered_latency_us and offered_service_us include the lost requests. The fields latency_us, service_us and a step's \
@@ -50,10 +50,10 @@ request is enough to miss --target-p99.
 long steps (1/5 each). In JSON, the result is best_rate.
 
 A run misses all targets if you interrupt it, or if the service declines more than half of the calls. It also misses \
-them if a server answers no requests, or if the load generator avoids a server for at least 90 % of the run. The \
-generator avoids a server while that server seems slow or down. To test while a server is down, use --server to pick a \
-running server. The report then lists the unused servers next to the targets. In JSON, see workload.declined, servers \
-and warnings.
+them if any one server answers none of the requests sent to it, or if the load generator avoids a server for at least \
+90 % of the run. The generator avoids a server while that server seems slow or down. To test while a server is down, \
+use --server to pick a running server. The report then lists the unused servers next to the targets. In JSON, see \
+workload.declined, servers and warnings.
 
 `host hiccups` shows pauses of the machine that runs the load generator. To measure them, an idle thread wakes every \
 millisecond and records how late it woke. The reported latencies include these pauses. The --hist file stores the \
