@@ -92,8 +92,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         && let Some(why) = no_room(&reports)
     {
         return Err(Error::no(format!(
-            "nothing was stopped: {why}. A stop now could lose the order. To stop the servers anyway, send each server \
-             SIGTERM twice"
+            "nothing was stopped: {why}. Stopping now could lose the order. To accept that risk and force a stop, send \
+             each server SIGTERM twice"
         )));
     }
     for warning in warnings(fate, &reports, own).into_iter().chain(advice_at_stop(&reports)) {
@@ -266,9 +266,9 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
              save their state to disk"
         }
         Fate::Ends => {
-            "this stop will lose the order, because most servers keep their state in memory only. Order numbers that \
-             clients have already received still refer to the old order. `ordain new-instance` starts a new order at \
-             number 1"
+            "this stop will lose the order, because most servers keep their state in memory only. `ordain \
+             new-instance` starts a new order at number 1, which is unrelated to the order numbers that clients have \
+             already received"
         }
     };
     older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()

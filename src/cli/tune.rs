@@ -419,7 +419,10 @@ fn systemctl(arguments: &str) -> bool {
     let status = std::process::Command::new("systemctl").args(arguments.split(' ')).status();
     let is_done = status.is_ok_and(|status| status.success());
     if !is_done {
-        out::note(format_args!("ordain: systemd has not loaded the change; run systemctl {arguments}"));
+        out::note(format_args!(
+            "ordain: the new settings are not active yet, because systemctl failed. Run it by hand: \
+             systemctl {arguments}"
+        ));
     }
     is_done
 }

@@ -225,7 +225,7 @@ fn limits(report: &Report, others: Others) -> String {
     let mut text = String::new();
     if report.lines_missing > 0 {
         text += &format!(
-            "lines missing {:>12}: the traces are incomplete, because they skip some of a client's requests\n",
+            "lines missing {:>12}: the traces are incomplete, because some of a client's requests are not in them\n",
             report.lines_missing
         );
     }
@@ -239,7 +239,7 @@ fn limits(report: &Report, others: Others) -> String {
             }
             Kind::HistoryLength => format!(
                 "responses with less history than the client requested ({count}): the servers may have deleted the \
-                 older transactions; see --retained"
+                 older transactions. To check these responses, use --retained to say how many the servers kept"
             ),
             _ => {
                 format!("references to unknown transactions ({count}): other clients may have sent those transactions")
@@ -314,7 +314,9 @@ fn verdict(report: &Report, others: Others) -> String {
     }
     match report.contradictions_total() {
         0 if report.ordered == 0 => "nothing to verify: no request was ordered\n".to_owned(),
-        0 if report.records == Some(0) => "not verified: no record matches a transaction in the traces\n".to_owned(),
+        0 if report.records == Some(0) => {
+            "not verified: nothing in --records matches a transaction in the traces\n".to_owned()
+        }
         0 => "order verified\n".to_owned(),
         1 => "order contradicted once\n".to_owned(),
         total => format!("order contradicted {total} times\n"),

@@ -32,7 +32,7 @@ pub(super) const PANES: &[(&str, Pane)] = &[
 ];
 
 /// The note shown where a server's reply has less detail than its stats file.
-const ONLY_THERE: &str = "(Not available remotely. Run `ordain top` on this server's own host.)";
+const ONLY_THERE: &str = "(To see these details, run `ordain top` on this server's own host.)";
 
 fn latency(server: &Report) -> Vec<String> {
     let row = |name: &str, cells: [String; 4]| format!("{name:<24}{}", cells.map(|it| format!("{it:>11}")).concat());

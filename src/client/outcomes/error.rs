@@ -79,8 +79,8 @@ impl fmt::Display for OutcomeError {
                  explicitly in `act.allowed`; the value `inherit` does not grant it"
             ),
             Self::Lost => f.write_str(
-                "this transaction is not in the order, because the cluster was restored, rolled back or started \
-                 afresh. Check whether the transaction's participants applied it",
+                "this transaction is no longer in the order, because the cluster was restored, rolled back or started \
+                 afresh. The transaction's participants may have applied it before that, so check their data",
             ),
             Self::Unsupported => f.write_str("the servers are too old to relay participants' results; upgrade them"),
             Self::NotNamed(id) => {
@@ -115,8 +115,8 @@ impl fmt::Display for OutcomeError {
             Self::Failed(reason) if is_of_long_result(reason) => write!(
                 f,
                 "the participant failed to apply the transaction: {reason} are allowed. Change the service to store \
-                 the long result in its database and return only a key. The caller can then wait for a replica to \
-                 catch up, and look up the key in its database (the manual calls this a fresh read)"
+                 the long result in its database and return only a key. The caller can then look up that key in an \
+                 up-to-date replica's database (the manual calls this a fresh read)"
             ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(

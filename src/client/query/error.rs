@@ -66,15 +66,15 @@ impl fmt::Display for QueryError {
             Self::Gone { from } => {
                 write!(
                     f,
-                    "these records are past retention and no longer available; continue from {from}, the next record \
-                     that the servers still have"
+                    "these records are past retention and no longer available; continue from {from}, which is the \
+                     number of the next record that the servers still have"
                 )
             }
             Self::InstanceChanged(instance) => {
                 write!(
                     f,
-                    "earlier reads may no longer be valid, because the cluster was restored, or lost its state and \
-                     started over (instance id: {instance})"
+                    "transactions that you read earlier may no longer be in the order, because the cluster was \
+                     restored, or lost its state and started over (instance id: {instance})"
                 )
             }
             Self::Version { version: VERSION_OF_LONG_DATA, .. } => f.write_str(NEEDS_LONG_DATA),

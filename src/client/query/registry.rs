@@ -150,7 +150,7 @@ impl fmt::Display for RegistryError {
             Self::Unnamed => {
                 write!(
                     f,
-                    "give the cursor a name, because only a named cursor can cover all participants, have a start \
+                    "this cursor needs a name, because only a named cursor can cover all participants, have a start \
                      position, or have a time limit (--drop-after)"
                 )
             }
@@ -368,9 +368,9 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "you gave no cursor name, so this request adds an unnamed cursor beside them. Unless \
-                                 a program acknowledges transactions for the unnamed cursor too, the backlog will \
-                                 fill up";
+        let advice_if_unnamed = "this request adds an unnamed cursor as well, because you gave no cursor name. \
+                                 Unless a program acknowledges transactions for the unnamed cursor too, the backlog \
+                                 will fill up";
         let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {
             bytes.is_none_or(|bytes| has_quota(state, bytes))
@@ -393,7 +393,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::ack`].
     pub fn ack_cursor(&mut self, id: CursorId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
-        let shown = self.show(id, "pass the name of the cursor that this acknowledgement is for")?;
+        let shown = self.show(id, "this acknowledgement has no effect without a cursor name, so pass one")?;
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 

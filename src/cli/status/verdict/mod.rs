@@ -142,8 +142,8 @@ impl ClusterHealth {
         let unprotected: Vec<u64> = unprotected.filter_map(|server| server.id).collect();
         if !unprotected.is_empty() {
             let line = format!(
-                "orders transactions, but no server may be stopped: insurance.mode is off on {}, so ordering would \
-                 wait forever for a server that stops responding",
+                "orders transactions, but no server may be stopped: insurance.mode is off on {}, so the cluster cannot \
+                 exclude a failed server, and ordering would wait for it forever",
                 journal::named(unprotected)
             );
             return Self { status: Status::No, line };
@@ -158,7 +158,8 @@ impl ClusterHealth {
             return Self { status: Status::No, line };
         }
         let narrow = narrow_path(servers).unwrap_or_default();
-        let upgrade = if servers.iter().any(is_older) { "; upgrade the servers that run an older version" } else { "" };
+        let upgrade =
+            if servers.iter().any(is_older) { "; some servers still run an older version: upgrade them" } else { "" };
         let slow: String = servers.iter().filter_map(slow).map(|slow| format!("; {}", slow.words())).collect();
         let count = servers.len();
         let line = format!(
@@ -177,7 +178,8 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     let bytes = to.path_bytes?;
     Some(format!(
         "; the network from server {from} to server {id} drops datagrams larger than {bytes} bytes, although \
-         wire.payload allows them. This costs CPU time: see the log of server {from}"
+         wire.payload allows them. Working around this limit costs extra CPU time. For details, see the log of server \
+         {from}"
     ))
 }
 

@@ -73,8 +73,8 @@ fn of_lost(servers: &[Report]) -> Option<String> {
         )
     } else {
         format!(
-            "server {id} reports that the cluster has lost its state, but a majority of the servers may still have \
-             that state. Do not stop any server. Read the servers' logs to find the cause"
+            "server {id} reports that the cluster has lost its state, but it may be wrong, because a majority of the \
+             servers may still have that state. Do not stop any server. Read the servers' logs to find the cause"
         )
     })
 }
@@ -98,8 +98,9 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
         "To resume, start the servers. After a clean stop, or if the journal is on, they will continue where they \
          left off. If too few servers still have their state, the logs will explain how to start over"
     } else if are_gone {
-        "If this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run \
-         `ordain new-instance` for each server to start over at order number 1. Then start the servers"
+        "If this cluster has run before, its state was lost when the servers stopped, because too few of them saved it \
+         to disk. Restore a backup, or run `ordain new-instance` for each server to start over at order number 1. Then \
+         start the servers"
     } else if servers.iter().any(|server| Absence::of(server) == Absence::Starting) {
         "Wait for the servers that are starting, and start any that are down"
     } else if ended >= majority_of(servers.len()) {

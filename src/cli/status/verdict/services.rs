@@ -37,8 +37,8 @@ fn full_votes(servers: &[Report]) -> Option<String> {
     let lag = fullest(servers).find(stops_service)?;
     let service = votes::service_of_companion(lag.cursor)?;
     Some(format!(
-        "service {service} may stall, because its commit votes are piling up. The votes are stored under a separate \
-         participant id, and {}",
+        "service {service} may stall, because its commit votes are piling up. The votes are stored as the backlog of a \
+         separate participant id. Details: {}",
         Lag::warning(&[lag])?
     ))
 }

@@ -134,8 +134,8 @@ fn of_no_quorum(id: u64, server: &Report, all: &[Report]) -> String {
     let advice = network_or_host(id);
     if has_other_build {
         return format!(
-            "server {id} runs a different build and cannot reach a majority. If the other servers' logs say that this \
-             server is not allowed to join, upgrade it. Otherwise, {advice}"
+            "server {id} runs a different build and cannot reach a majority. If the other servers' logs say that \
+             server {id} is not allowed to join, upgrade it. Otherwise, {advice}"
         );
     }
     format!("server {id} cannot reach a majority: {advice}")
@@ -160,9 +160,9 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     let absence = Absence::of(server);
     let heard_by = heard_by(server, all);
     if server.not_told == Some("no_key") && !absence.is_certain() {
-        let heard = heard_by.map_or_else(String::new, |by| format!(". Server {by} can reach it"));
-        let advice = ". To check it, run `ordain status` on its host, or copy the key to this host";
-        let fix = if server.denied.is_some() { "" } else { advice };
+        let heard = heard_by.map_or_else(String::new, |by| format!(". However, server {by} can reach it"));
+        let advice = format!(". To check server {id}, run `ordain status` on its host, or copy the key to this host");
+        let fix = if server.denied.is_some() { "" } else { advice.as_str() };
         return format!("server {id} {}{heard}{fix}", Absence::NotAsked.words());
     }
     if let Some(by) = heard_by {
@@ -186,7 +186,8 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
 /// Describes a server from which nothing has come. Silence has many causes, so only those with evidence are named.
 fn of_silent(id: u64, absence: Absence, all: &[Report]) -> String {
     let advice = if is_heard(id, all) {
-        "a peer still receives its traffic, so it must be running. Check the network path to the server".to_owned()
+        "a peer still receives its traffic, so the server is running but unreachable. Check the network path to it"
+            .to_owned()
     } else if absence == Absence::Left {
         "start it again. If it is already running, read its log".to_owned()
     } else if let Some(doubter) = doubter(id, all) {

@@ -45,8 +45,8 @@ impl Turn<'_> {
         };
         if !fails_again {
             let text = format!(
-                "the service's function failed ({reason}), but a second run of the same call did not fail. The fault \
-                 is probably local, so check this replica's host and database"
+                "the service's function failed ({reason}), but a second run of the same call did not fail. The \
+                 function must be deterministic, so the fault is probably local. Check this replica's host and database"
             );
             return Err(ServeError::Store(text.into()));
         }

@@ -591,9 +591,9 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         };
         self.settings.warn(format_args!(
-            "transaction {} repeats the id of transaction {}. Another replica ({cursor}) runs without votes, so it \
-             cannot skip duplicates. To stay consistent, this replica is applying the duplicate too. To prevent \
-             duplicates, upgrade or remove the other replica, or use retry tokens",
+            "transaction {} repeats the id of transaction {}. Another replica ({cursor}) runs without votes (it may \
+             use an older release), so it cannot skip duplicates. To stay consistent, this replica is applying the \
+             duplicate too. To prevent duplicates, upgrade or remove the other replica, or use retry tokens",
             self.call.order, original.order
         ));
         Ok(Repeat::MustApply)

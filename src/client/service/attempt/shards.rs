@@ -21,7 +21,7 @@ const ASK_SHARD_AFTER: Span = Span::secs(1);
 /// R-GIVE-UP: how long a call that fails anyway waits for a silent shard. Its vote could only change the reason.
 const GIVE_UP_AFTER: Span = Span::secs(10);
 /// The advice of an error that stops a replica. Unlike `together::ADVICE`, it is never part of a call's result.
-const ADVICE: &str = "give all replicas of these shards the same `together` list, taking effect at the same timestamp";
+const ADVICE: &str = "give all replicas of these shards the same `together` list and starting time";
 
 /// Says how a replica commits a call, for an error that stops this replica.
 fn commit_mode(shards: &[NodeId]) -> String {
@@ -136,9 +136,9 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}, which contradicts the replica that voted first. This replica continues only \
-                 because `trust_through` is set. Participants {} acted on the first vote and will not roll back, so \
-                 correct their data with a compensating call",
+                "transaction {} {what}, so this replica disagrees with the replica that voted first. This replica \
+                 continues only because `trust_through` is set. Participants {} acted on the first vote and will not \
+                 roll back, so correct their data with a compensating call",
                 self.call.order,
                 listed(&others)
             ));
@@ -197,9 +197,9 @@ impl Turn<'_> {
              setting. If the setting is missing, the participant may have applied calls that this shard rejected"
         };
         self.settings.warn(format_args!(
-            "participant {shard} has not voted on transaction {}. This replica has stopped waiting, because a shard \
-             has already rejected the transaction. Until participant {shard} votes again, this replica will not \
-             wait for its vote on any rejected call{caveat}",
+            "participant {shard} has not voted on transaction {}. This replica is continuing without that vote, \
+             because the transaction is already rejected. It will do the same for other rejected calls until \
+             participant {shard} votes again{caveat}",
             self.call.order
         ));
         Ok(())
