@@ -61,16 +61,16 @@ pub struct Args {
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
-const ON_DISK: &str = "This server's state is still on disk, so try starting the servers first: the cluster \
-     resumes as long as a majority of them have their state. ";
+const ON_DISK: &str = "This server's state is still on disk, so you may not need to discard it. Try starting the \
+     servers first: the cluster resumes as long as a majority of them have their state. ";
 
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
         "nothing was changed. This command would discard server {id}'s transaction history (instance {held}). \
-         {on_disk}Continue only if a majority of the servers have lost that history. Before you stop any running \
-         server, back it up with `ordain backup FILE --server N`. Then confirm with --yes {held}"
+         {on_disk}Continue only if a majority of the servers have lost that history. In that case, back up each \
+         running server with `ordain backup FILE --server N` before you stop it. Then confirm with --yes {held}"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error(

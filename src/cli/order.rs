@@ -348,7 +348,8 @@ pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: R
     if args.tx.is_some() && args.retry_token.is_none() {
         out::note(
             "ordain: if this was not your first attempt with this --tx, use the first attempt's --retry-token in the \
-             command below. The token shown there may not detect earlier attempts",
+             command below. With the token shown below, the servers may miss an earlier attempt and order the \
+             transaction twice",
         );
     }
     match &args.data_file {

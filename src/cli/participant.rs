@@ -44,8 +44,8 @@ const ADD: &str = "Examples:
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
 Register a participant before you send it any transactions. The servers then keep its unacknowledged transactions in a \
-backlog. If you register it later, the servers fill up to half of its quota with its recent transactions, if they \
-still have them. All backlogs together must fit in `ledger.backlog`.
+backlog. If you register it later, its backlog starts with the recent transactions that the servers still have, up to \
+half of its quota. All backlogs together must fit in `ledger.backlog`.
 
 In a backlog, a transaction takes 35 bytes, plus 12 bytes per participant. A payload adds its own size and 8 bytes. \
 The total is stored in 64-byte cells that hold 60 bytes each. So a transaction with two participants and a 256-byte \
@@ -53,8 +53,8 @@ payload takes 384 bytes.
 
 A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
 until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, and the servers wait for that \
-cursor too. All of a participant's cursors share one quota. When you change it with --quota, name any existing cursor \
-with --cursor, so that you do not add an unnamed one.";
+cursor too. All of a participant's cursors share one quota. When you change the quota with --quota, also pass --cursor \
+with the name of any existing cursor. Otherwise, the command adds an unnamed cursor.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -69,10 +69,10 @@ A failed call has no effect on any replica of the service, or on any shard that 
 caller receives the text of --reason as an error. After running the command, restart any hung replicas, and they will \
 skip the call.
 
-If the call hangs, the replicas log its number. If the call crashes the replicas, let them restart a few times, and \
-then run `ordain participant list`. The call's number is the value in the `acknowledged` column plus 1. You cannot \
-fail a call that has already succeeded. Your key needs the `read.allowed` and `act.allowed` permissions for the \
-service. The command is safe to repeat.
+The command needs the call's sequence number. If the call hangs, the replicas log that number. If the call crashes the \
+replicas, let them restart a few times, and then run `ordain participant list`. The call's number is the value in the \
+`acknowledged` column plus 1. You cannot fail a call that has already succeeded. Your key needs the `read.allowed` and \
+`act.allowed` permissions for the service. The command is safe to repeat.
 
 If the call is a retry of an earlier call with the same id, only the retry fails. The earlier call is not undone.
 
@@ -323,7 +323,7 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
         out::line(format_args!(
             "However, the call may still succeed. A replica may already have run it speculatively while waiting for an \
              earlier multi-shard call. In that case, the replica's result overrides this command. To check, restart \
-             the replicas and run this command again. It reports an error if the call has succeeded."
+             the replicas and run this command again. The command reports an error if the call has succeeded."
         ))?;
     }
     Ok(())

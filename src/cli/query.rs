@@ -284,7 +284,7 @@ impl<'a> Listing<'a> {
             }
             if feed.silence() >= self.at.timeout {
                 let from = self.next.map(|next| format!(" --from {next} and")).unwrap_or_default();
-                let why = format!("{}. Another possible cause is too many subscribers", QueryError::Unreachable);
+                let why = format!("{}. The servers may also have too many subscribers", QueryError::Unreachable);
                 let text = format!("{why}. Continue with{from} a longer --timeout");
 
                 return Err(Error::unreachable(text));

@@ -93,7 +93,7 @@ fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
              --duration"
         );
     };
-    let share = |part: Part| format!("{} ({} %)", part.name(), percent(group, part));
+    let share = |part: Part| format!("`{}` ({} %)", part.name(), percent(group, part));
     let mut text = format!("{title}: the largest part is {}", share(group.largest));
     if let Some(culprit) = group.culprit {
         text += &format!(", caused by {}", cause(group.largest, culprit));

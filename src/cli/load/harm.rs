@@ -51,9 +51,7 @@ pub(super) fn notes(
 ) -> Vec<String> {
     let mut notes = Vec::new();
     if matches!(workload, Some(Workload::Service(_))) {
-        notes.push(
-            "your service will really apply the calls of this load test, including those that time out".to_owned(),
-        );
+        notes.push("your service will really apply the calls of this load test, even calls that time out".to_owned());
     } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
             "this load test uses up sequence numbers of participants {ids}. A real participant with one of those ids \
@@ -63,7 +61,7 @@ pub(super) fn notes(
     let Rate::PerSecond(rate) = args.rate else {
         notes.push(
             "--rate max overloads the cluster. Other clients will see higher latency, and the test will quickly push \
-             their transactions out of the servers' memory"
+             those clients' transactions out of the servers' memory"
                 .to_owned(),
         );
         notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));

@@ -380,7 +380,7 @@ fn search(
         let missed = if must_end {
             Some("interrupted".to_owned())
         } else if was_swamped.get() {
-            Some("more than one second's worth of requests was waiting for answers".to_owned())
+            Some("the answers fell more than one second behind the requests".to_owned())
         } else if let Some(Remark::Flaw(mostly_declined)) = assessment::declines(&report) {
             Some(mostly_declined)
         } else {

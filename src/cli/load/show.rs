@@ -123,7 +123,10 @@ pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
 /// The result of a search, and the rest of the sentence: what confirmed it.
 pub(super) fn best(result: &LoadResult) -> (String, String) {
     let Some(best) = result.best else {
-        return ("none".to_owned(), ": no rate was confirmed. The results are from the last step".to_owned());
+        return (
+            "none".to_owned(),
+            ": no rate passed a full-length step. The results are from the last step".to_owned(),
+        );
     };
     let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
@@ -133,7 +136,7 @@ pub(super) fn best(result: &LoadResult) -> (String, String) {
     );
     (
         format!("{}/s", grouped(best.round())),
-        format!(", sustained for {:.1} s ({above}). The results are from that step", result.report.seconds),
+        format!(", sustained for {:.1} s ({above}). The results are from the best step", result.report.seconds),
     )
 }
 
@@ -345,8 +348,8 @@ fn silence(report: &Report) -> Option<String> {
     });
     let said: Vec<String> = said.collect();
     let said = if said.is_empty() {
-        "The servers gave no reason. Run `ordain status` to see which servers are up. If the cluster is healthy, check \
-         the network from this host, or raise --timeout"
+        "The servers gave no reason for the timeouts. Run `ordain status` to see which servers are up. If the cluster \
+         is healthy, check the network from this host, or raise --timeout"
             .to_owned()
     } else {
         format!("The servers replied {}", said.join("; "))
@@ -369,7 +372,7 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
             "never sent, because of backpressure from the servers or a full socket buffer; lower --rate, unless the \
-             cluster had an outage or this host was paused",
+             cause was a cluster outage or a pause of this host",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
@@ -391,7 +394,9 @@ fn remedy(refusal: &str) -> Option<&'static str> {
                  `ordain participant add --quota`, or send smaller payloads"
             }
             Cause::DataUnsupported => "upgrade all servers, or use --data-bytes 0",
-            Cause::OutOfTurn => "with --in-order, a failed request also fails all later requests in flight",
+            Cause::OutOfTurn => {
+                "an earlier request failed, and with --in-order, that also fails all later requests in flight"
+            }
             Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",
             _ => return None,
         });

@@ -39,11 +39,11 @@ newest source. If you also give a copy of an archive, the restore continues to t
 point that you choose with --to.
 
 If a source is a directory of backups, the command also reads the archive copies in that directory and in its \
-immediate subdirectories. It follows the history of this cluster's newest backup (see `ordain backup --help`), so it \
-ignores transactions that an earlier restore discarded, even with --to. To recover those transactions, name the \
-original cluster's backup and archive instead of the directory. If the cluster has started over from order number 1, \
-you can still restore its last backup from before then. --yes takes a list of instance ids: put that backup's id \
-first.
+immediate subdirectories. The command restores the history that this cluster's newest backup belongs to (see `ordain \
+backup --help`). Even with --to, it therefore ignores transactions that an earlier restore discarded. To recover those \
+transactions, name the original cluster's backup and archive instead of the directory. If the cluster has started over \
+from order number 1, you can still restore its last backup from before then. To do so, put that backup's instance id \
+first in the list of ids that you pass to --yes.
 
 The command also reads the journals in a source's aside-TIME directories. It tells you if a journal or an archive on \
 this host goes beyond the restore point. Without --out, it also copies the newest archive files from the sources to \
@@ -61,7 +61,7 @@ changes nothing, says why, and exits with 2. The runbook is docs/operate/recover
 
 To fail over to a standby site, stop its follower (`ordain backup --follow`), and give the standby's directory as the \
 source. The restore marks that directory as ended, so that the follower can never acknowledge another transaction. The \
-follower is not registered with the restored cluster. To rehearse a failover without changing the directory, add \
+restored cluster does not keep the follower's registration. To rehearse a failover without changing the directory, add \
 --drill.
 
 If the only source is a file from `ordain restore --out`, the command installs that file, as `ordain \

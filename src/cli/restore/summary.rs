@@ -43,7 +43,7 @@ impl Summary<'_> {
             let number = ledger.last_order().next();
             sides.push(format!("the first transaction lost is number {number} at {}", rfc3339(time)));
         }
-        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(" and ")))
+        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(", and ")))
     }
 
     fn kept(&self) -> String {
@@ -96,8 +96,8 @@ impl Summary<'_> {
             loss += &format!(", and {undecided} transactions in the sources that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". To lose nothing, add --lossless, but only if you are sure that none of the journals that you \
-                     gave is an old copy";
+            loss += ". To lose nothing, add --lossless, but only if you are sure that every journal you gave is its \
+                     server's latest, and not an old copy";
         }
         loss
     }

@@ -38,8 +38,8 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
             Some("a registered reader cannot continue, because it needs transactions that no archive has".to_owned())
         }
         _ if !fetching.is_empty() => Some(format!(
-            "the archive of {} is fetching transactions that registered readers still need. Do not stop or erase \
-             another server until the fetch is complete",
+            "the archive of {} is fetching missing transactions that registered readers still need. Do not stop or \
+             erase another server until the fetch is complete",
             named(fetching)
         )),
         ArchiveRedundancy::Scarce if whole.len() < majority_of(servers.len()) => {
@@ -55,7 +55,7 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
             ))
         }
         ArchiveRedundancy::Scarce | ArchiveRedundancy::Fetching => {
-            Some("the servers are comparing their archives: wait a moment".to_owned())
+            Some("the servers are comparing their archives: wait a moment before you stop a server".to_owned())
         }
     }
 }

@@ -164,7 +164,7 @@ pub(super) fn details(server: &Report) -> Vec<String> {
     let quotas = size(backlogs.quotas_bytes);
     let mut lines = vec![
         format!("{} of {} retained", size(data.retained_bytes), size(retain_data)),
-        format!("registered participants: {count}; their quotas add up to {quotas} of {}", size(backlog)),
+        format!("registered participants: {count}; their quotas add up to {quotas} of {} allowed", size(backlog)),
     ];
     if backlogs.cursors != count || backlogs.cursors_dropped > 0 {
         let dropped = backlogs.cursors_dropped;

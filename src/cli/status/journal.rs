@@ -74,7 +74,8 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
-            "the server is still writing a checkpoint to its journal; if that takes long, the disk is too slow"
+            "the server is still writing a checkpoint of its state to its journal, and can vote once that is done; if \
+             that takes long, the disk is too slow"
                 .to_owned()
         }
         _ => return None,
@@ -116,8 +117,11 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     // A bare majority waits for one more server. The shortest wait that is left decides when it goes on.
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
-        Some(0.0) => "The running servers will resume ordering in a moment, unless their journals turn out to be stale"
-            .to_owned(),
+        Some(0.0) => {
+            "The wait is about to end, and the running servers will resume ordering in a moment, unless their \
+             journals turn out to be stale"
+                .to_owned()
+        }
         Some(left) if left.is_finite() => {
             format!(
                 "If no other server joins, the running servers will resume ordering in {} (journal.patience)",

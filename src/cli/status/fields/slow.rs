@@ -66,13 +66,14 @@ impl SlowServer {
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
             None if self.set_aside => "The server is still up and voting, but the others do not wait for it",
-            None => "The server is still keeping up with the cluster",
+            None => "Even so, the server is keeping up with the cluster",
             Some(GivenUp::Speed) => {
-                "The server cannot keep up, so the cluster is slowing down to that server's pace (see slow.keep)"
+                "The server cannot keep up, so the cluster is slowing down to that server's pace (see the setting \
+                 slow.keep)"
             }
             Some(GivenUp::SpareVote) => {
                 "The server is falling behind, so the cluster cannot tolerate another failure. Do not stop any other \
-                 server (see slow.keep)"
+                 server (see the setting slow.keep)"
             }
         };
         // The network is blamed for lack of evidence against the host, which is no proof.

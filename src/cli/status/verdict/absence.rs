@@ -134,7 +134,7 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
         return Some(format!(
             "server {id} cannot work with the other servers, because its state comes from a restore that was not \
              installed on them (instance {named}, restored from instance {parent:016x} up to order number {cut}). If \
-             the configured address belongs to a server of another cluster, correct the address. Otherwise, use \
+             the configured address of server {id} leads to another cluster, correct the address. Otherwise, use \
              `ordain install-successor` to give all servers the same state, because different restores cannot be mixed"
         ));
     }
@@ -171,6 +171,10 @@ pub(crate) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
 pub(super) fn denial<'a>(servers: impl Iterator<Item = &'a Report>) -> Option<String> {
     let files: BTreeSet<&str> = servers.filter_map(|server| server.denied.as_deref()).collect();
     let files = files.into_iter().collect::<Vec<_>>().join(", ");
-    (!files.is_empty())
-        .then(|| format!("permission denied for {files}. Run this command with sudo; no server needs a restart"))
+    (!files.is_empty()).then(|| {
+        format!(
+            "permission denied for {files}. Run this command with sudo. This is not a server fault, so no server \
+             needs a restart"
+        )
+    })
 }
