@@ -45,7 +45,7 @@ pub struct Fork {
 impl fmt::Display for Fork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lead = if self.ours.order == self.theirs.order {
-            "they give the same order number to different transactions. The"
+            "the same order number belongs to a different transaction in each. The"
         } else {
             "the"
         };

@@ -652,7 +652,7 @@ fn a_file_that_is_cut_short_is_missed_without_a_reader() {
     files.create(&middle).unwrap();
     assert_eq!(server.status().keeping, Keeping::Lost);
     let loss = "participant 0 cannot catch up, because it needs transactions that are missing";
-    assert!(server.has_noted(&format!("{loss} from every server's archive. The missing numbers are 21 to 40")));
+    assert!(server.has_noted(&format!("{loss} from every server's archive. The missing order numbers are 21 to 40")));
 }
 
 #[test]
