@@ -24,7 +24,7 @@ use nix::fcntl::{
     FallocateFlags, OFlag, PosixFadviseAdvice, fallocate, openat, posix_fadvise, posix_fallocate, renameat,
 };
 use nix::sys::stat::Mode;
-use nix::unistd::{UnlinkatFlags, Whence, lseek, unlinkat};
+use nix::unistd::{UnlinkatFlags, Whence, lseek, syncfs, unlinkat};
 use ordain_disk::{DirectFile, ReadRetries, hand_over};
 use ordain_hist::time::utc;
 use ordain_os::{clock, sandbox};
@@ -224,6 +224,16 @@ impl Dir {
         Ok(self.current.insert(Current { number, direct, len, initialised_until }))
     }
 
+    /// Writes a file's first `len` bytes again, so that a copy-on-write file system moves them to a new place.
+    fn rewrite_start(&self, number: u64, len: u32) -> io::Result<()> {
+        let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        let file = File::from(openat(self.segments()?, file_name(number).as_str(), flags, Mode::empty())?);
+        let mut bytes = vec![0; len as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        file.write_all_at(&bytes, 0)?;
+        self.progress.note(file.sync_data())
+    }
+
     /// Removes what is left of a discarded journal.
     fn sweep(&self) -> io::Result<()> {
         let Some((discarded, path)) = if_exists(open_segments(self.path.join(DISCARDED)))? else { return Ok(()) };
@@ -291,11 +301,22 @@ impl Volume for Dir {
     fn release(&mut self, file: u64, offset: u32) -> io::Result<()> {
         let Current { direct, len, .. } = self.file(file)?;
         let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        Ok(fallocate(direct.file(), flags, offset.into(), len.cast_signed() - i64::from(offset))?)
+        fallocate(direct.file(), flags, offset.into(), len.cast_signed() - i64::from(offset))?;
+        // btrfs keeps all of an allocation while any part of it is in use. A file that is mostly in use is not worth
+        // the copy.
+        let is_mostly_free = u64::from(offset) <= *len / 2;
+        if is_mostly_free && space::copy_on_write(&self.path).is_some() {
+            self.rewrite_start(file, offset)?;
+        }
+        Ok(())
     }
 
     fn move_aside(&mut self) -> io::Result<Option<PathBuf>> {
         let name = self.aside_name();
+        if let (Ok(segments), Some(_)) = (self.segments(), space::copy_on_write(&self.path)) {
+            // Released space counts as free only after this. If it fails, the next journal may find too little.
+            _ = syncfs(segments);
+        }
         let has_moved = self.rename_segments(&name)?;
         Ok(has_moved.then(|| self.path.join(name)))
     }

@@ -1,5 +1,6 @@
 //! A disk that is full, failed or frozen costs its server the vote, but costs neither the service nor the order.
 use std::fs;
+use std::io::Write as _;
 
 use serde_json::json;
 
@@ -225,6 +226,32 @@ fn all_servers_are_killed_while_one_disk_is_frozen() {
                 cluster.spawn(3, &[]);
             }
         });
+    });
+}
+
+/// btrfs does not free the rest of a preallocated file while its header is in use.
+#[ignore = "long"]
+#[test]
+fn a_damaged_journal_on_btrfs_gives_its_space_to_the_next() {
+    with_disks(|disks| {
+        let mut cluster = prepare_durable(3, &["journal.size=128MiB"]);
+        let dir = journal_dir(&cluster, 3);
+        let _disk = disks.mount_btrfs(&dir);
+        cluster.spawn_all();
+        wait_all_durable(&cluster);
+        assert!(cluster.terminate(3).success());
+
+        // Others leave a quarter of the space that a journal needs.
+        run("sync", &["--file-system", dir.to_str().unwrap()]).unwrap();
+        let space = nix::sys::statvfs::statvfs(&dir).unwrap();
+        let filler = (space.blocks_available() * space.fragment_size() - (32 << 20)).to_string();
+        run("fallocate", &["--length", &filler, dir.join("filler").to_str().unwrap()]).unwrap();
+        let (_, first) = &journal_files(&cluster, 3)[0];
+        fs::File::options().write(true).open(first).unwrap().write_all(b"damage").unwrap();
+
+        cluster.spawn(3, &[]);
+        cluster.wait_log(3, "was moved to");
+        wait_all_durable(&cluster);
     });
 }
 

@@ -46,7 +46,17 @@ impl Disks {
         Disk::new(at, Cache::None).unwrap()
     }
 
-    /// The same, for a disk whose power can be cut.
+    /// Mounts an empty btrfs of 512 MiB on a new directory. It needs btrfs-progs.
+    pub(crate) fn mount_btrfs(&self, at: &Path) -> Disk {
+        fs::create_dir_all(at).unwrap();
+        let disk = Disk::without_image(at, Cache::None).unwrap();
+        File::create(disk.image()).unwrap().set_len(512 << 20).unwrap();
+        run("mkfs.btrfs", &["-q", name(&disk.image())]).unwrap();
+        run("mount", &["-t", "btrfs", "-o", "loop", name(&disk.image()), name(at)]).unwrap();
+        disk
+    }
+
+    /// Mounts an empty disk of 64 MiB whose power can be cut.
     pub(crate) fn mount_with_cache(&self, at: &Path) -> Disk {
         fs::create_dir_all(at).unwrap();
         Disk::new(at, Cache::Volatile).unwrap()
@@ -79,9 +89,14 @@ fn name(path: &Path) -> &str {
 }
 
 impl Disk {
-    fn new(at: &Path, cache: Cache) -> Result<Self, String> {
+    fn without_image(at: &Path, cache: Cache) -> Result<Self, String> {
         let disk = Self { at: at.to_owned(), memory: tempfile::tempdir().unwrap(), cache, is_frozen: false };
         run("mount", &["-t", "tmpfs", "none", name(disk.memory.path())])?;
+        Ok(disk)
+    }
+
+    fn new(at: &Path, cache: Cache) -> Result<Self, String> {
+        let disk = Self::without_image(at, cache)?;
         run("mkfs.ext4", &["-q", "-b", "4096", "-m", "0", "-E", "lazy_itable_init=0", name(&disk.image()), "64M"])?;
         disk.attach()?;
         Ok(disk)
