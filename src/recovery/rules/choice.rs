@@ -198,8 +198,8 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
             if is_written_later {
                 let why = format!(
                     "the backups come from two different histories: {found}. It is unclear which history is current: \
-                     the first backup has the later transaction, but the second backup was written later. Name the \
-                     file that you want"
+                     the first backup ends with a later transaction, but the second backup's file was written more \
+                     recently. Name the file that you want"
                 );
                 return Err(refused(why));
             }

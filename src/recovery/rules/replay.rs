@@ -150,9 +150,9 @@ fn check_start<F: Files>(
     let is_related = archives.files().iter().any(|file| lineage.shared_with(file.name.instance).is_some());
     if !archives.is_empty() && !is_related {
         let why = format!(
-            "the archive has no files from instance {}, or from any instance that it was restored from. The archive \
-             may belong to another cluster, or to an instance that a later restore created. Give an archive and a \
-             backup that belong together",
+            "the archive has no files from instance {}, which is the instance being restored, or from its \
+             predecessors. The archive may belong to another cluster, or to an instance that a later restore \
+             created. Give an archive and a backup that belong together",
             lineage.instance
         );
         return Err(refused(why));
