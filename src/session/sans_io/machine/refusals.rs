@@ -5,7 +5,9 @@
 //! verdict.
 //! **Not here**: what each refusal means to a user of the library (`client::tx_host`).
 
-use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId, mutate};
+use ordain_types::{
+    Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId, majority_of, mutate,
+};
 use ordain_wire::client::Refused;
 
 use super::{MOVES_MAX, Machine, next};
@@ -303,7 +305,7 @@ impl Machine {
         let has_waited = flight.have_all_refused() || now.since(flight.sent) >= PAUSE_MAX;
         mutate!(AwaitPausedServer => let has_waited = true);
         let is_given_up = has_waited && flight.have_enough_refused(self.config.servers);
-        if is_given_up && self.cluster_lacks_feature(server, refused) {
+        if is_given_up && self.cluster_lacks_feature(server, flight, refused) {
             // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
             // it.
             return Fate::Undecided;
@@ -319,9 +321,13 @@ impl Machine {
 
     /// Whether a request is refused for a feature that the cluster lacks, and not just one older server among newer
     /// ones.
-    fn cluster_lacks_feature(&self, server: ServerId, refused: &Refused) -> bool {
+    fn cluster_lacks_feature(&self, server: ServerId, flight: &InFlight, refused: &Refused) -> bool {
+        let has_majority_refused = flight.refused.len() >= majority_of(self.config.servers);
+        mutate!(DoubtOneOlderServer => let has_majority_refused = true);
         match Cause::of(refused.reason, refused.detail) {
-            Some(Cause::InOrderUnsupported | Cause::DataTooLong) => true,
+            Some(Cause::InOrderUnsupported) => has_majority_refused,
+            // A server that names a limit knows long data, and so refuses for the cluster.
+            Some(Cause::DataTooLong) => flight.data_max > 0 || has_majority_refused,
             Some(Cause::DataUnsupported) => {
                 let reads_data = |server| self.auth.has_read_data(server);
                 // A server that reads data itself refuses for the cluster. An older one does so only if no server is

@@ -447,6 +447,33 @@ fn an_older_servers_refusal_of_long_data_is_not_final() {
     });
 }
 
+/// The client's server comes back as an older release, which the cluster keeps out. The first attempt finds the new
+/// process, so the refusal of the second does not settle both.
+#[test]
+fn one_older_server_does_not_make_a_client_give_up() {
+    needs_fix(Fix::DoubtOneOlderServer, "was told", THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        let ids = cluster.new_ids(2);
+        let upload = cluster.spawn(move |connector| {
+            let mut client = connect(connector);
+            send_together(&mut client, &ids[..1], DATA_MAX);
+            ordain_os::poll::pause(Span::secs(10)).unwrap();
+            send_together(&mut client, &ids[1..], TWO_PIECES)
+        });
+        cluster.run(SECOND);
+        cluster.stop(A);
+        cluster.rejoin(A);
+        let is_retry_at_a = |datagram: &Transit| datagram.is_of_server(A) && datagram.has_piece(|it| it.request.retry);
+        cluster.lose(is_retry_at_a);
+        cluster.run_until("the second attempt", |it| !it.lost.is_empty());
+        let retry = cluster.lost.remove(0);
+        refuse_as_too_long(cluster, &retry, None);
+        let results = cluster.join(&upload);
+        hold!(matches!(results[..], [Ok(3)]), "R-TOO-LONG", "others can order it, but its sender was told {results:?}");
+        Ok(())
+    });
+}
+
 #[test]
 fn data_above_the_limit_is_refused_at_its_first_piece_with_that_limit() {
     let mut cluster = Testbed::formed(THREE_SERVERS, 0, Default::default());
