@@ -43,7 +43,7 @@ impl Summary<'_> {
             let number = ledger.last_order().next();
             sides.push(format!("the first transaction lost is number {number} at {}", rfc3339(time)));
         }
-        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(", and ")))
+        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(" and ")))
     }
 
     fn kept(&self) -> String {

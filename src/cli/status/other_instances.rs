@@ -107,6 +107,6 @@ mod tests {
             assert_eq!(foreign(all, None).0, [0; 0], "{all:?}");
         }
         let (found, line) = foreign([member, member, Some(("lost", 6))], None);
-        assert!(found == [3] && line.contains("correct the address") && line.contains("its log says"), "{line}");
+        assert!(found == [3] && line.contains("correct the address") && line.contains("server's log for"), "{line}");
     }
 }

@@ -197,7 +197,10 @@ fn an_older_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
 fn older_servers_are_distinguished_from_dead_ones() {
     let older = |id| Report::unavailable(id, 3, "older_version");
     let (status, line) = said(&[up(1, "member"), older(2), older(3)]);
-    assert!(status == Status::Done && line.contains("may be stopped; upgrade"), "{line}");
+    assert!(
+        status == Status::Done && line.contains("may be stopped; some servers still run an older version"),
+        "{line}"
+    );
     let (status, line) = said(&[Report { safe_to_stop: Some(false), ..up(1, "member") }, older(2), older(3)]);
     assert!(status == Status::No && line.contains("server 2 runs an older version"), "{line}");
     let (_, line) = said(&[older(1), older(2), older(3)]);
