@@ -42,8 +42,11 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         links.heal();
         wait_all_safe(&cluster);
         assert_served(&load);
+        // A server that catches up may take its peers' data for bulk, and then uses the stack for a while.
         for id in cluster.ids() {
-            assert!(has_program(&cluster, id) && bypassed(&cluster, id).iter().all(|count| *count > 100));
+            wait_until("traffic past the stack", || {
+                has_program(&cluster, id) && bypassed(&cluster, id).iter().all(|count| *count > 100)
+            });
         }
         let details = ordain().arg("status").arg(cluster.stats(1)).output().unwrap();
         assert!(String::from_utf8_lossy(&details.stdout).contains("\n  bypassed   "));
