@@ -266,7 +266,7 @@ fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged_with_past
             cluster.spawn(id, &[]);
         }
         expect(&cluster, "status --check", 0, "any one server may be stopped");
-        reload(&cluster, 1, "", 69, "restart it instead");
+        reload(&cluster, 1, "", 69, "and then restart it");
         let raw = RawClient::new(&cluster, "monitor:nagios");
         wait_until("the older server to drop a monitor's request", || {
             raw.send(cluster.client_address(1), &raw.request(1, 1, &[1], 0));
