@@ -2,6 +2,8 @@
 //! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-AWAITED, R-LONG-RETRY, R-LONG-PACE, R-READS-LONG).
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
+mod refusals;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -398,137 +400,6 @@ fn a_late_retry_keeps_its_data_while_other_uploads_pass() {
         cluster.machines[A].is_disk_stalled = false;
         cluster.join(&retry).unwrap();
         hold!(cluster.read_data(tx) == data_of(tx, LEN), "R-UPLOAD-BUFFER", "the retry was ordered with other data");
-        Ok(())
-    });
-}
-
-/// Refuses a piece as too long, whatever the server knows of its request. A server before 0.1.5 names no `limit`, and
-/// calls its refusal final.
-fn refuse_as_too_long(cluster: &mut Testbed, datagram: &Transit, limit: Option<u32>) {
-    let (session, piece) = datagram.sends().next().expect("it has a piece");
-    let cause = Cause::DataTooLong;
-    let request = piece.request.request;
-    let refused = Refused {
-        request,
-        retry_after_us: limit.unwrap_or(0),
-        reason: cause.refusal(),
-        is_final: limit.is_none(),
-        detail: cause.detail(),
-    };
-    let mut bytes = [0; 128];
-    let mut body = BodyWriter::new(&mut bytes[ENVELOPE_LEN..]);
-    refused.put(&mut body).unwrap();
-    let body_len = body.len();
-    let principal = principal_id(cluster.client_name).unwrap();
-    let envelope = ClientEnvelope { instance: cluster.settings.remembered, principal, session };
-    let key = ordain_client::Cluster::new(Vec::new(), &identity(cluster.client_name)).key;
-    let seal = Seal { key: &key, aes: None, offer: Extras::offer(false) };
-    let len = seal.for_client(&mut bytes, &envelope, Notice::default(), body_len);
-    Cluster::send(cluster, datagram.to, datagram.from.address(), &Rc::from(&bytes[..len]));
-}
-
-#[test]
-fn an_older_servers_refusal_of_long_data_is_not_final() {
-    needs_fix(Fix::DoubtDataTooLong, "was told", THREE_SERVERS, |cluster| {
-        cluster.turn_long_data_on();
-        let upload = cluster.begin_uploads(1, TWO_PIECES);
-        let is_retry_at_b = |datagram: &Transit| datagram.is_of_server(B) && datagram.has_piece(|_| true);
-        let is_answer = |message: &ToClient<'_>| matches!(message, ToClient::Answer(_) | ToClient::Answers(_));
-        cluster.lose(move |datagram| is_retry_at_b(datagram) || datagram.tells(is_answer));
-        cluster.run_until("the failover", |it| it.lost.iter().any(is_retry_at_b));
-        assert_eq!(cluster.roles(A).ledger().last_order().get(), 2, "the first server has ordered it");
-        let retry = std::mem::take(&mut cluster.lost).into_iter().find(is_retry_at_b).unwrap();
-        refuse_as_too_long(cluster, &retry, None);
-        cluster.run(MS);
-        cluster.heal();
-        let results = cluster.join(&upload);
-        hold!(matches!(results[..], [Ok(2)]), "R-TOO-LONG", "it has a place, but its sender was told {results:?}");
-        Ok(())
-    });
-}
-
-/// The client's server comes back as an older release, which the cluster keeps out. The first attempt finds the new
-/// process, so the refusal of the second does not settle both.
-#[test]
-fn one_older_server_does_not_make_a_client_give_up() {
-    needs_fix(Fix::DoubtOneOlderServer, "was told", THREE_SERVERS, |cluster| {
-        cluster.turn_long_data_on();
-        let ids = cluster.new_ids(2);
-        let upload = cluster.spawn(move |connector| {
-            let mut client = connect(connector);
-            send_together(&mut client, &ids[..1], DATA_MAX);
-            ordain_os::poll::pause(Span::secs(10)).unwrap();
-            send_together(&mut client, &ids[1..], TWO_PIECES)
-        });
-        cluster.run(SECOND);
-        cluster.stop(A);
-        cluster.rejoin(A);
-        let is_retry_at_a = |datagram: &Transit| datagram.is_of_server(A) && datagram.has_piece(|it| it.request.retry);
-        cluster.lose(is_retry_at_a);
-        cluster.run_until("the second attempt", |it| !it.lost.is_empty());
-        let retry = cluster.lost.remove(0);
-        refuse_as_too_long(cluster, &retry, None);
-        let results = cluster.join(&upload);
-        hold!(matches!(results[..], [Ok(3)]), "R-TOO-LONG", "others can order it, but its sender was told {results:?}");
-        Ok(())
-    });
-}
-
-#[test]
-fn data_above_the_limit_is_refused_at_its_first_piece_with_that_limit() {
-    let mut cluster = Testbed::formed(THREE_SERVERS, 0, Default::default());
-    for limit in [DATA_MAX, 3_000] {
-        cluster.roles(A).allow_data(limit);
-        cluster.lose(|datagram| datagram.has_piece(|piece| piece.offset > 0));
-        let upload = cluster.begin_uploads(1, limit + 1_000);
-        let results = cluster.join(&upload);
-        let [Err(error @ SendError::DataTooLong { len, max, .. })] = &results[..] else { panic!("{results:?}") };
-        assert_eq!((*len, *max), (limit + 1_000, limit));
-        let text = error.to_string();
-        assert!(text.contains(&format!("at most {limit}.")) && text.contains("write.data_max"), "{text}");
-    }
-    assert_eq!(cluster.roles(A).metrics().uploads_too_long.get(), 2);
-}
-
-#[test]
-fn a_repeated_attempt_is_refused_as_too_long() {
-    needs_fix(Fix::SettleTooLongAttempts, "was told", ONE_SERVER, |cluster| {
-        cluster.roles(A).allow_data(3_000);
-        cluster.lose(|datagram| datagram.has_piece(|piece| !piece.request.retry));
-        let upload = cluster.begin_uploads(1, 3_001);
-        let results = cluster.join(&upload);
-        assert!(!cluster.lost.is_empty());
-        let is_refused = matches!(results[..], [Err(SendError::DataTooLong { len: 3_001, max: 3_000, .. })]);
-        hold!(is_refused, "R-TOO-LONG", "no server can order it, but its sender was told {results:?}");
-        Ok(())
-    });
-}
-
-/// A request gets a place, but its answer is lost. Its server comes back with a lower limit, and refuses the retry.
-#[test]
-fn a_lower_limit_after_a_restart_says_nothing_of_earlier_attempts() {
-    needs_fix(Fix::DoubtTooLongAfterRestart, "was told", ONE_SERVER, |cluster| {
-        let is_answer = |message: &ToClient<'_>| matches!(message, ToClient::Answer(_) | ToClient::Answers(_));
-        let lose_next_answer = |cluster: &mut Testbed| {
-            cluster.lose(move |datagram| datagram.tells(is_answer));
-            cluster.run_until("an answer", |it| !it.lost.is_empty());
-        };
-        cluster.turn_long_data_on();
-        let upload = cluster.begin_uploads(1, 3_001);
-        lose_next_answer(cluster);
-        cluster.stop(A);
-        cluster.rejoin(A);
-        // An answer of the new process shows that the client has connected to it.
-        lose_next_answer(cluster);
-
-        cluster.lose(move |datagram| datagram.has_piece(|_| true) || datagram.tells(is_answer));
-        let is_retry = |datagram: &Transit| datagram.has_piece(|_| true);
-        cluster.run_until("a retry", |it| it.lost.iter().any(is_retry));
-        let retry = std::mem::take(&mut cluster.lost).into_iter().find(is_retry).unwrap();
-        refuse_as_too_long(cluster, &retry, Some(3_000));
-        let error = cluster.join(&upload).remove(0).unwrap_err();
-        hold!(error.is_undecided(), "R-TOO-LONG", "it has a place, but its sender was told: {error}");
-        assert!(matches!(error.into_latest(), SendError::TooLongButUndecided { len: 3_001, max: 3_000, .. }));
         Ok(())
     });
 }
