@@ -9,7 +9,7 @@ use super::{SMALL, Sent, data_in, push_out_of_memory, run, wait_archived};
 use crate::support::data::{connect, send, servers};
 use crate::support::load::{self, Load, replace_under};
 use crate::support::outage::{JOURNAL, wait_all_durable};
-use crate::support::releases::{FIFTH, FIRST, THIRD, each_commit_since, each_since};
+use crate::support::releases::{FIFTH, FIRST, THIRD, each_since};
 use crate::support::{Cluster, Run, Running, ordain, wait_for, wait_until};
 
 const RAISED: [&str; 1] = ["write.data_max=64000"];
@@ -117,7 +117,7 @@ fn a_released_reader_gets_every_earlier_transaction_and_then_an_error_with_each_
 #[ignore = "long"]
 #[test]
 fn released_tools_omit_no_long_data_silently_with_each_release() {
-    each_commit_since(FIFTH, |commit, old| {
+    each_since(FIFTH, |old| {
         for is_closed in [false, true] {
             let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL]].concat());
             wait_all_durable(&cluster);
@@ -144,9 +144,7 @@ fn released_tools_omit_no_long_data_silently_with_each_release() {
                 fails(&format!("journal export {source} --json"));
             }
             fails("journal check archive-1");
-            // The first release with an archive exports up to any damage at its end, and reports none.
-            let export = output_of(old(), &cluster, "journal export archive-1 --json");
-            assert_eq!((orders_in(&export.out), export.is_success()), (vec![1, 2], commit == FIFTH));
+            assert_eq!(orders_in(&fails("journal export archive-1 --json").out), [1, 2]);
 
             // The release must have a configuration that it can read, and shows with it that it can restore.
             output_of(old(), &cluster, "init other --servers 1").printed();
