@@ -319,9 +319,13 @@ impl InFlight {
     /// That proves less than [`Self::is_nowhere`]: a silent server may have admitted the request, and one that was asked
     /// twice may have refused only one of the attempts.
     pub(super) fn have_enough_refused(&self, servers: usize) -> bool {
-        let has_majority_refused = self.refused.len() >= majority_of(servers);
+        let has_majority_refused = self.has_majority_refused(servers);
         mutate!(EndAtMajorityRefusal => let has_majority_refused = false);
         has_majority_refused || self.have_all_refused()
+    }
+
+    pub(super) fn has_majority_refused(&self, servers: usize) -> bool {
+        self.refused.len() >= majority_of(servers)
     }
 
     /// Whether every server that was asked has refused.

@@ -5,9 +5,7 @@
 //! verdict.
 //! **Not here**: what each refusal means to a user of the library (`client::tx_host`).
 
-use ordain_types::{
-    Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId, majority_of, mutate,
-};
+use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId, mutate};
 use ordain_wire::client::Refused;
 
 use super::{MOVES_MAX, Machine, next};
@@ -322,7 +320,7 @@ impl Machine {
     /// Whether a request is refused for a feature that the cluster lacks, and not just one older server among newer
     /// ones.
     fn cluster_lacks_feature(&self, server: ServerId, flight: &InFlight, refused: &Refused) -> bool {
-        let has_majority_refused = flight.refused.len() >= majority_of(self.config.servers);
+        let has_majority_refused = flight.has_majority_refused(self.config.servers);
         mutate!(DoubtOneOlderServer => let has_majority_refused = true);
         match Cause::of(refused.reason, refused.detail) {
             Some(Cause::InOrderUnsupported) => has_majority_refused,
