@@ -88,7 +88,7 @@ impl<F: Files> Store<F> {
                 piece.name.kind == Kind::Closed && piece.last.order == piece.name.last && piece.read_error.is_none();
             if is_whole && !matches!(fit, Fit::Forked(_)) && !self.history.in_use.has_any(&numbers) {
                 self.history.spares.remove(&piece.name);
-                self.require_format(piece.format);
+                self.note_closed_format(piece.format);
                 self.take_into_use(FileInUse::closed(piece.name, piece.size, piece.first.ts));
             } else {
                 not_taken.push((piece, fit));

@@ -159,7 +159,7 @@ pub(super) struct History {
     pub(super) is_listed: bool,
     /// The format of new files: the newest that this history has needed (R-FORMAT).
     pub(super) format: Format,
-    /// The newest format in which a head has been closed.
+    /// The newest format of a closed file that has been in use.
     pub(super) closed_format: Format,
     /// The length of the longest record that was to begin a file.
     pub(super) longest_first_record: u64,
@@ -309,6 +309,12 @@ impl<F: Files> Store<F> {
     /// Has all later files written in this format, unless a newer one is in use.
     pub(super) fn require_format(&mut self, format: Format) {
         self.history.format = self.history.format.max(format);
+    }
+
+    /// Notes that a closed file of this format enters use. No later file has an older format.
+    pub(super) fn note_closed_format(&mut self, format: Format) {
+        self.require_format(format);
+        self.history.closed_format = self.history.closed_format.max(format);
     }
 
     /// The size of the files that are not being written.

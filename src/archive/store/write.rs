@@ -214,7 +214,7 @@ impl<F: Files> Store<F> {
         self.space.note_stored(if source == Source::Spare { 0 } else { size });
         let file = FileInUse::closed(name, size, first_ts);
         if source == Source::Feed {
-            self.history.closed_format = format;
+            self.note_closed_format(format);
             self.history.in_use.remove(&open_name);
             self.history.in_use.insert(file);
             return Ok(());

@@ -193,8 +193,9 @@ fn archive_files_have_format_2_from_the_first_long_transaction_on() {
         let mut client = connect(&cluster, "local");
         for len in lens {
             sent.push(Sent::new(&mut client, sent.len() as u64 + 1, 1, *len));
+            // Where a file ends depends on which transactions the archive gets together.
+            wait_archived(&cluster, 1, &sent);
         }
-        wait_archived(&cluster, 1, &sent);
         assert!(cluster.terminate(1).success());
         let found = formats(&cluster, 1);
         cluster.spawn_all();
@@ -202,6 +203,7 @@ fn archive_files_have_format_2_from_the_first_long_transaction_on() {
         found
     };
     assert_eq!(send_and_restart(&[0, DATA_MAX]), [1]);
-    assert_eq!(send_and_restart(&[DATA_MAX, DATA_MAX + 1, 10]), [1, 1, 2]);
-    assert_eq!(send_and_restart(&[10]), [1, 1, 2, 2]);
+    // The first file of format 2 is closed at once, but not the first after each start.
+    assert_eq!(send_and_restart(&[DATA_MAX, DATA_MAX + 1, 10]), [1, 1, 2, 2]);
+    assert_eq!(send_and_restart(&[10, 10]), [1, 1, 2, 2, 2]);
 }

@@ -65,6 +65,20 @@ fn a_long_transaction_begins_a_file_of_format_2() {
     });
 }
 
+#[test]
+fn a_restart_does_not_have_another_file_of_format_2_closed_at_once() {
+    let mut cluster = Testbed::formed(Setup::of(&[LARGE; 3]), 0, Default::default());
+    send_long(&mut cluster, DATA_MAX + 1);
+    cluster.run(SECOND);
+    cluster.stop(A);
+    cluster.rejoin(A);
+    for _ in 0..2 {
+        cluster.run(SECOND);
+        cluster.send(1);
+    }
+    assert_eq!(formats(&cluster, A), [(1, 2), (2, 2)]);
+}
+
 /// Release 0.1.2 notices a format that it does not know only in a closed file.
 #[test]
 fn only_the_first_file_of_format_2_is_closed_at_once() {
