@@ -2,7 +2,7 @@
 use std::process::{Command, Stdio};
 
 use ordain::{Client, Options, SendError, Span};
-use ordain_types::{DATA_MAX, LONG_DATA_MAX};
+use ordain_types::{DATA_MAX, Instance, LONG_DATA_MAX};
 use serde_json::Value;
 
 use super::{SMALL, Sent, data_in, push_out_of_memory, run, wait_archived};
@@ -113,47 +113,65 @@ fn a_released_reader_gets_every_earlier_transaction_and_then_an_error_with_each_
     });
 }
 
+/// Leaves the files of a server that has ended, and two backups: `short.backup` has only the first transaction.
 /// The last transaction is long, so it could pass for a write that a crash has torn.
+fn files_with_long_data(is_closed: bool) -> (Cluster, Instance) {
+    let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL]].concat());
+    wait_all_durable(&cluster);
+    let mut client = connect(&cluster, "local");
+    let mut sent = vec![Sent::new(&mut client, 1, 1, 10)];
+    run(&cluster, "backup short.backup --config ordain.toml --timeout 60s");
+    for len in [DATA_MAX, DATA_MAX + 1, 10, LONG_DATA_MAX] {
+        sent.push(Sent::new(&mut client, sent.len() as u64 + 1, 1, len));
+    }
+    run(&cluster, "backup long.backup --config ordain.toml --timeout 60s");
+    wait_archived(&cluster, 1, &sent);
+    if is_closed {
+        assert!(cluster.terminate(1).success());
+    }
+    cluster.kill_all();
+    (cluster, sent[0].place.instance)
+}
+
+/// Runs a command of a release that must fail.
+#[track_caller]
+fn failure_of(release: Command, cluster: &Cluster, line: &str) -> Run {
+    let output = output_of(release, cluster, line);
+    println!("{line}: {}", output.err);
+    assert!(!output.is_success(), "{line} succeeds: {}", output.out);
+    output
+}
+
 #[ignore = "long"]
 #[test]
 fn released_tools_omit_no_long_data_silently_with_each_release() {
     each_since(FIFTH, |old| {
         for is_closed in [false, true] {
-            let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL]].concat());
-            wait_all_durable(&cluster);
-            let mut client = connect(&cluster, "local");
-            let mut sent = vec![Sent::new(&mut client, 1, 1, 10)];
-            run(&cluster, "backup short.backup --config ordain.toml --timeout 60s");
-            for len in [DATA_MAX, DATA_MAX + 1, 10, LONG_DATA_MAX] {
-                sent.push(Sent::new(&mut client, sent.len() as u64 + 1, 1, len));
-            }
-            run(&cluster, "backup long.backup --config ordain.toml --timeout 60s");
-            wait_archived(&cluster, 1, &sent);
-            if is_closed {
-                assert!(cluster.terminate(1).success());
-            }
-            cluster.kill_all();
-
-            let fails = |line: &str| {
-                let output = output_of(old(), &cluster, line);
-                println!("{line}: {}", output.err);
-                assert!(!output.is_success(), "{line} succeeds: {}", output.out);
-                output
-            };
+            let (cluster, instance) = files_with_long_data(is_closed);
             for source in ["long.backup", "state-1"] {
-                fails(&format!("journal export {source} --json"));
+                failure_of(old(), &cluster, &format!("journal export {source} --json"));
             }
-            fails("journal check archive-1");
-            assert_eq!(orders_in(&fails("journal export archive-1 --json").out), [1, 2]);
+            failure_of(old(), &cluster, "journal check archive-1");
 
             // The release must have a configuration that it can read, and shows with it that it can restore.
             output_of(old(), &cluster, "init other --servers 1").printed();
             std::fs::copy(cluster.file("cluster.key"), cluster.file("other/cluster.key")).unwrap();
-            let instance = sent[0].place.instance;
             let restore =
                 format!("restore short.backup archive-1 --config other/ordain.toml --out successor --yes {instance}");
-            assert!(fails(&restore).err.contains("the archive lacks numbers 3 to"));
+            assert!(failure_of(old(), &cluster, &restore).err.contains("the archive lacks numbers 3 to"));
             output_of(old(), &cluster, &format!("{restore} --to 2")).printed();
+        }
+    });
+}
+
+#[ignore = "long"]
+#[test]
+fn a_released_export_of_an_archive_fails_before_long_data_with_each_release() {
+    each_since(FIFTH, |old| {
+        for is_closed in [false, true] {
+            let (cluster, _) = files_with_long_data(is_closed);
+            let export = failure_of(old(), &cluster, "journal export archive-1 --json");
+            assert_eq!(orders_in(&export.out), [1, 2]);
         }
     });
 }
