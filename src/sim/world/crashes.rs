@@ -4,6 +4,8 @@
 //! installed a configuration. A server that is paused, cut off or far behind is up. Within that budget no schedule may
 //! be stuck.
 //! **Stops are not budgeted.** A member may be asked to stop at any moment, and ends when its replica says that it may.
+//! But no replica can know that a disk is about to fail, so a stop that loses its vote does not begin beside such a disk
+//! if the two together would exceed the budget.
 //! **Not here**: when that happens (`world`), and other faults.
 use ordain_protocol::epoch_change::Stays;
 use ordain_protocol::replica::{Now, Settings};
@@ -70,8 +72,10 @@ impl World {
     pub(super) fn ask_to_leave(&mut self, server: usize) {
         let is_stopping = |at: usize| !self.servers[at].dead && self.servers[at].replica.is_draining();
         let is_last = (0..self.servers.len()).all(|at| at == server || is_stopping(at));
-        // Any process but a member ends at once, as in a crash.
-        if !is_last && (self.checks.is_living(server) || self.can_spare(server)) {
+        // Any process but a member ends at once, as in a crash. A member waits until it sees that it can be spared.
+        let can_judge = self.keeps_vote(server, Exit::Clean) || !self.is_other_disk_about_to_fail(server);
+        let waits_until_spare = self.checks.is_living(server) && can_judge;
+        if !is_last && (waits_until_spare || self.can_spare(server)) {
             self.servers[server].replica.drain();
             self.wake(server, self.now + 1_000);
         }

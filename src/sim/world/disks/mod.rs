@@ -220,6 +220,12 @@ impl World {
             && self.servers.iter().all(|it| it.dead || knows_journals(it))
     }
 
+    /// Whether the disk of a server other than this one is set to fail, and has not failed yet.
+    pub(super) fn is_other_disk_about_to_fail(&self, server: usize) -> bool {
+        let others = (0..self.servers.len()).filter(|other| *other != server);
+        others.filter_map(|other| self.disk(other)).any(|disk| disk.process.is_doomed && !disk.process.has_failed)
+    }
+
     /// The instance that a new process finds in its state directory.
     pub(super) fn remembered(&self, server: usize) -> Instance {
         self.disk(server).map_or(Instance::NONE, |disk| disk.state.remembered)
