@@ -267,6 +267,7 @@
 //! | S359 | a flood outruns the archives, while another principal sends little | R-STALL | `scenarios` |
 //! | S360 | a program repeats old transactions one by one, for longer than a silence | R-LANDMARK | `scenarios` |
 //! | S361 | a barrier is slow, and the client that waits for it takes long to come back | R-BARRIER | `scenarios` |
+//! | S362 | the only archive that can settle a late retry is on a server that is set aside | R-ASIDE | `scenarios` |
 
 use std::fmt;
 

@@ -172,6 +172,10 @@ pub enum Fix {
     NameGapInArchives,
     /// Its client keeps trying, and does not conclude that it has no place.
     AwaitArchivesAtGap,
+    /// A server that is set aside as slow returns for a late retry that only its archive can settle.
+    ReturnForLateRetry,
+    /// It stays aside if another archive can settle the retry.
+    ReturnOnlyIfNeeded,
     /// A client that keeps its order finds out at once which of its retries have expired.
     AskAboutFollowers,
     /// A server copies the ledger's oldest transactions for a reader that follows a growing hole.

@@ -256,6 +256,13 @@ impl Reports {
         self.matching(|report| report.health.is_readable())
     }
 
+    /// Whether a peer that takes requests has a working archive with all transactions from `first` on.
+    #[must_use]
+    pub fn has_serving_peer_with(&self, first: OrderNo) -> bool {
+        let has_all = self.matching(|report| report.health == Health::Working && report.from <= first);
+        !(has_all & self.writers).without(self.me).is_empty()
+    }
+
     #[must_use]
     pub fn working(&self) -> usize {
         self.matching(|report| report.health == Health::Working).len()

@@ -28,6 +28,12 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.steps_aside()
     }
 
+    /// R-ASIDE: has this server take requests for a while even if it is slow, because no other can settle one.
+    #[doc(hidden)]
+    pub fn note_needed(&mut self, now: Now) {
+        self.slow_servers.note_needed(now.local);
+    }
+
     /// Whether this server's stream may be closed, or stay closed, because it is slow.
     #[inline]
     pub(crate) fn is_aside(&self) -> bool {
@@ -117,7 +123,7 @@ impl<W: Copy> Replica<W> {
         let all_know =
             || self.negotiation().members_support(Features::SLOW, now, |_, heard| heard.features.has(Features::SLOW));
         let is_possible = self.bound().is_some() && self.is_member() && all_know();
-        self.slow_servers.tally(is_possible, self.settings.mutation());
+        self.slow_servers.tally(now.local, is_possible, self.settings.mutation());
     }
 
     fn verdict_on(&self, peer: ServerId) -> Option<Slow> {

@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use ordain_archive::rules::late::{Action, Finding, InLedger, Match, judge_match, judge_retry, search_after};
+use ordain_archive::rules::reports::Reports;
 use ordain_protocol::ledger::{InSession, Ledger};
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
@@ -377,7 +378,7 @@ impl Order {
     /// to answer, submit or refuse the retry, or to search on.
     fn settle(&mut self, now: Now, retry: &mut Waiting, found_places: &mut FoundPlaces) -> Progress {
         let may_number = self.may_number();
-        let Self { replica, out, readers, .. } = self;
+        let Self { replica, out, readers, archive, .. } = self;
         let can_serve = may_number && !replica.refuses_all_requests() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
         let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx, replica.mutation());
@@ -387,6 +388,9 @@ impl Order {
             result => result,
         };
         mutate!(RetryAcrossHoles in replica.mutation() => let search = wrongly_ignore_holes(search, in_ledger));
+        if search.as_ref().is_ok_and(|search| is_needed_for(retry, search, replica.ledger(), &archive.peers)) {
+            replica.note_needed(now);
+        }
         if !can_serve {
             return send_elsewhere(replica, retry, Unsettled::CannotServe, out);
         }
@@ -417,6 +421,18 @@ impl Order {
             Action::Refuse => refuse(replica, now, retry, out),
         }
     }
+}
+
+/// Whether no peer that takes requests could do the search that has succeeded here.
+fn is_needed_for(retry: &Waiting, search: &Search<&Place>, ledger: &Ledger, archives: &Reports) -> bool {
+    mutate!(ReturnForLateRetry => return false);
+    let after = match search {
+        // Any archive can tell that, however recently it begins.
+        Search::Gone => ledger.last_order(),
+        Search::Found(_) | Search::Absent { .. } => retry.after,
+    };
+    mutate!(ReturnOnlyIfNeeded => return true);
+    !archives.has_serving_peer_with(after.next())
 }
 
 /// The mutation `RetryAcrossHoles`: takes missing transactions for proof that the id is new.
