@@ -220,10 +220,11 @@ impl World {
             && self.servers.iter().all(|it| it.dead || knows_journals(it))
     }
 
-    /// Whether the disk of a server other than this one is set to fail, and has not failed yet.
+    /// Whether another running server writes its journal to a disk that is set to fail, and has not failed yet.
     pub(super) fn is_other_disk_about_to_fail(&self, server: usize) -> bool {
-        let others = (0..self.servers.len()).filter(|other| *other != server);
-        others.filter_map(|other| self.disk(other)).any(|disk| disk.process.is_doomed && !disk.process.has_failed)
+        let others = (0..self.servers.len()).filter(|other| *other != server && !self.servers[*other].dead);
+        let is_about_to_fail = |process: &Process| process.is_on && process.is_doomed && !process.has_failed;
+        others.filter_map(|other| self.disk(other)).any(|disk| is_about_to_fail(&disk.process))
     }
 
     /// The instance that a new process finds in its state directory.
