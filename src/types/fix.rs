@@ -176,6 +176,10 @@ pub enum Fix {
     ReturnForLateRetry,
     /// It stays aside if another archive can settle the retry.
     ReturnOnlyIfNeeded,
+    /// A gap that all archives share does not make it return.
+    DiscountSharedGap,
+    /// It does not call a retry from before a restore too old without a look at the archive.
+    HoldRetryAcrossCutWhenAside,
     /// A client that keeps its order finds out at once which of its retries have expired.
     AskAboutFollowers,
     /// A server copies the ledger's oldest transactions for a reader that follows a growing hole.

@@ -8,7 +8,7 @@
 //! keep it in registers.
 use ordain_protocol::replica::{Consent, Now, Replica, Request, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{OrderNo, Participants, RequestNo};
+use ordain_types::{OrderNo, Participants, RequestNo, mutate};
 use ordain_wire::data::votes;
 use ordain_wire::frame::Tail;
 
@@ -224,8 +224,10 @@ fn check_late_retry(
 /// R-LATE: if only an archive can tell whether a request has survived a restore, the number after which to look.
 #[cold]
 fn search_before_cut(replica: &mut Replica<Waiter>, head: &Submission<'_>, cut: OrderNo, out: &Out) -> Option<OrderNo> {
-    if out.late.is_none() || replica.refuses_all_requests() {
+    if out.late.is_none() {
         return None;
     }
+    // A server that takes no requests holds the retry too. Its ledger alone would call the retry too old (S362).
+    mutate!(HoldRetryAcrossCutWhenAside if replica.refuses_all_requests() => return None);
     late_retry_after(replica, head).filter(|token| *token < cut)
 }

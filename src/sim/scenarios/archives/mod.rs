@@ -8,6 +8,7 @@
 //! | `long_data` | long transactions in files, reads, fetches, late retries and replays (R-FORMAT, R-LONG-ARCHIVE, R-LONG-REPLAY) |
 //! | `reads` | how peers, readers and late retries share the disk and the cache |
 //! | `retries` | what late retries are told (R-LATE) |
+//! | `slow_server` | S362: late retries at a server that is set aside (R-ASIDE) |
 //! | `stalls` | S269: archives that store nothing, and what senders and operators are told (R-STALL, R-HOLE, R-HELD) |
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
@@ -17,6 +18,7 @@ mod gone;
 mod long_data;
 mod reads;
 mod retries;
+mod slow_server;
 mod stalls;
 
 use ordain_protocol::mutations::{Mutation, RemovedRule};

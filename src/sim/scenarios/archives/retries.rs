@@ -9,7 +9,7 @@ use ordain_wire::client::ToClient;
 
 use super::{needs_fix, needs_rule};
 use crate::check::{Broken, hold};
-use crate::cluster::{MS, Transit};
+use crate::cluster::MS;
 use crate::scenarios::testbed::users::{Attempt, DATA, PARTICIPANT, Task, Told};
 use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed, id};
 use crate::script::{A, B, C};
@@ -152,7 +152,7 @@ fn a_repeat_without_its_token_is_not_numbered_again_while_it_waits_for_the_disk(
 }
 
 /// Orders a transaction, and pushes its id out of the ledger. Returns it with its token and its place.
-fn forgotten_transaction(cluster: &mut Testbed) -> (TxId, RetryToken, u64) {
+pub(super) fn forgotten_transaction(cluster: &mut Testbed) -> (TxId, RetryToken, u64) {
     let tx = cluster.new_tx();
     let token = cluster.token();
     let place = cluster.attempt(tx, DATA, None).result.unwrap();
@@ -522,7 +522,7 @@ fn a_silent_server_is_checked_while_all_others_turn_a_retry_away() {
 
 /// Retries through a client that gives up after a second, and takes a refusal by all servers as final. Returns its result
 /// and its warnings.
-fn retry_once(cluster: &mut Testbed, tx: TxId, token: RetryToken) -> (Result<u64, SendError>, Vec<String>) {
+pub(super) fn retry_once(cluster: &mut Testbed, tx: TxId, token: RetryToken) -> (Result<u64, SendError>, Vec<String>) {
     cluster.call(move |connector| {
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let heard = Arc::clone(&warnings);
@@ -576,53 +576,4 @@ fn a_late_retry_at_a_growing_gap_is_told_that_no_server_can_tell() {
     let is_turned_away =
         |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NotMember);
     assert!(!cluster.arrived[before..].iter().any(|datagram| datagram.tells(is_turned_away)));
-}
-
-/// Moves A so far away that its peers find it slow.
-fn set_first_server_aside(cluster: &mut Testbed) {
-    cluster.machines[A].distance_ns = 10 * MS;
-    // The peers time A only while it delays their own entries, so the sender must use one of them.
-    let sender = cluster.begin_send(400);
-    let user = sender.user;
-    cluster.lose(move |datagram| datagram.is_of_user(user) && datagram.is_of_server(A));
-    cluster.run_until("A to lose its stream", |it| !it.roles(B).writers().contains(id(A)));
-    cluster.join(&sender);
-    cluster.heal();
-    cluster.run(SECOND);
-    assert!(cluster.roles(A).steps_aside());
-}
-
-#[test]
-fn s362_a_slow_server_returns_for_a_late_retry_that_only_its_archive_can_settle() {
-    needs_fix(Fix::ReturnForLateRetry, "is told", Setup::of(&[AMPLE, OFF, OFF]), |cluster| {
-        let (tx, token, place) = forgotten_transaction(cluster);
-        set_first_server_aside(cluster);
-
-        let (told, _) = retry_once(cluster, tx, token);
-        hold!(matches!(told, Ok(order) if order == place), "R-ASIDE", "the retry of {place} is told {told:?}");
-        cluster.run_until("A to step aside again", |it| it.roles(A).steps_aside());
-        Ok(())
-    });
-}
-
-#[test]
-fn s362_a_slow_server_stays_aside_if_another_archive_can_settle_a_late_retry() {
-    needs_fix(Fix::ReturnOnlyIfNeeded, "has returned", Setup::of(&[AMPLE, AMPLE, OFF]), |cluster| {
-        let (tx, token, place) = forgotten_transaction(cluster);
-        set_first_server_aside(cluster);
-
-        // The client does not reach B at first, so it asks A.
-        let retry = cluster.begin_attempt(tx, DATA, Some(token));
-        let user = retry.user;
-        cluster.lose(move |datagram| datagram.is_of_user(user) && datagram.is_of_server(B));
-        let before = cluster.arrived.len();
-        let is_refusal = |message: &ToClient<'_>| matches!(message, ToClient::Refused(_));
-        let is_refused_by_a = |datagram: &Transit| datagram.is_of_server(A) && datagram.tells(is_refusal);
-        cluster.run_until("A to refuse the retry", |it| it.arrived[before..].iter().any(is_refused_by_a));
-        cluster.heal();
-        assert_eq!(cluster.join(&retry).result.unwrap(), place);
-        cluster.run(200 * MS);
-        hold!(cluster.roles(A).steps_aside(), "R-ASIDE", "A has returned for a retry that B can settle");
-        Ok(())
-    });
 }
