@@ -224,7 +224,8 @@ fn check_late_retry(
 /// R-LATE: if only an archive can tell whether a request has survived a restore, the number after which to look.
 #[cold]
 fn search_before_cut(replica: &mut Replica<Waiter>, head: &Submission<'_>, cut: OrderNo, out: &Out) -> Option<OrderNo> {
-    if out.late.is_none() {
+    let has_archive_to_search = out.late.is_some();
+    if !has_archive_to_search {
         return None;
     }
     // A server that takes no requests holds the retry too. Its ledger alone would call the retry too old (S362).
