@@ -90,7 +90,7 @@ impl Comparison {
             },
             plot::Panel {
                 system: format!("etcd {}", self.etcd_version),
-                remark: format!("default timeouts; with the shortest timeouts, it pauses for {tuned}"),
+                remark: format!("default timeouts; with the shortest recommended ones, it pauses for {tuned}"),
                 round: self.etcd.median(),
             },
             plot::Panel {
