@@ -182,6 +182,8 @@ pub enum Fix {
     HoldRetryAcrossCutWhenAside,
     /// A client that keeps its order finds out at once which of its retries have expired.
     AskAboutFollowers,
+    /// It asks in datagrams that every path carries.
+    AskInSmallestDatagrams,
     /// A server copies the ledger's oldest transactions for a reader that follows a growing hole.
     EndChase,
     /// A reader skips a growing hole only as far as the peers have confirmed it.

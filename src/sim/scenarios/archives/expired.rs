@@ -3,7 +3,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use ordain_client::{Ask, Connector, Options, OrderError, RetryToken, SendError};
+use ordain_protocol::mutations::Mutation;
 use ordain_types::{Fix, RequestNo, Span, TxId};
+use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::client::ToClient;
 
 use super::needs_fix;
@@ -11,6 +13,7 @@ use crate::check::{Broken, hold};
 use crate::cluster::Transit;
 use crate::scenarios::testbed::users::{DATA, PARTICIPANT};
 use crate::scenarios::testbed::{OFF, SHORT, Setup, Testbed};
+use crate::world::datagrams::Endpoint;
 
 const WITHOUT_ARCHIVES: Setup = Setup::of(&[OFF; 3]);
 const SHORT_ARCHIVES: Setup = Setup::of(&[SHORT; 3]);
@@ -25,7 +28,7 @@ struct Recovery {
 }
 
 /// Sends an outbox as the manual says: after a failure, it goes on with all that has neither a place nor expired.
-fn recover(connector: &Connector, outbox: &[(TxId, RetryToken)]) -> Recovery {
+fn recover(connector: &Connector, outbox: &[(TxId, RetryToken)], data: &[u8]) -> Recovery {
     let options = Options { timeout: Span::secs(20), ..Options::default() };
     let mut client = connector.clone().in_order().connect(options).unwrap();
     let mut recovery = Recovery { places: vec![None; outbox.len()], rounds: 0 };
@@ -34,7 +37,7 @@ fn recover(connector: &Connector, outbox: &[(TxId, RetryToken)]) -> Recovery {
         for index in &left {
             let (tx, token) = outbox[*index];
             let ask = Ask { tx, participants: &[PARTICIPANT], depth: 0, user: *index as u64 };
-            if client.try_send_with(token, &ask, DATA).is_err() {
+            if client.try_send_with(token, &ask, data).is_err() {
                 break;
             }
         }
@@ -60,11 +63,11 @@ fn recover(connector: &Connector, outbox: &[(TxId, RetryToken)]) -> Recovery {
 
 /// The outbox has transactions whose places are forgotten, three whose places the servers still know, some that were
 /// never ordered, and a new one. `disturb` is called before the program starts.
-fn recover_from_outage(cluster: &mut Testbed, disturb: fn(&mut Testbed)) -> Result<(), Broken> {
+fn recover_from_outage(cluster: &mut Testbed, data: &'static [u8], disturb: fn(&mut Testbed)) -> Result<(), Broken> {
     let token = cluster.token();
     let order = |cluster: &mut Testbed| {
         let tx = cluster.new_tx();
-        (tx, cluster.attempt(tx, DATA, None).result.unwrap())
+        (tx, cluster.attempt(tx, data, None).result.unwrap())
     };
     let forgotten: Vec<_> = (0..20).map(|_| order(cluster).0).collect();
     cluster.send(150);
@@ -86,7 +89,7 @@ fn recover_from_outage(cluster: &mut Testbed, disturb: fn(&mut Testbed)) -> Resu
     expected.push(Some(last + 1));
 
     disturb(cluster);
-    let Recovery { places, rounds } = cluster.call(move |connector| recover(connector, &outbox));
+    let Recovery { places, rounds } = cluster.call(move |connector| recover(connector, &outbox, data));
     assert_eq!(places, expected);
     assert_eq!(cluster.send(1), last + 2, "no question has got a number");
     // The first round has only as many as the credit allows, and the last those that have not expired.
@@ -97,7 +100,31 @@ fn recover_from_outage(cluster: &mut Testbed, disturb: fn(&mut Testbed)) -> Resu
 #[test]
 fn expired_retries_in_a_senders_order_fail_together() {
     for setup in [WITHOUT_ARCHIVES, SHORT_ARCHIVES] {
-        needs_fix(Fix::AskAboutFollowers, "rounds", setup, |cluster| recover_from_outage(cluster, |_| {}));
+        needs_fix(Fix::AskAboutFollowers, "rounds", setup, |cluster| recover_from_outage(cluster, DATA, |_| {}));
+    }
+}
+
+fn drop_long_datagrams(cluster: &mut Testbed) {
+    cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForClients(_)) && datagram.bytes.len() > PAYLOAD_MIN);
+}
+
+#[test]
+fn s363_expired_retries_fail_together_on_a_path_that_drops_long_datagrams() {
+    for setup in [WITHOUT_ARCHIVES, SHORT_ARCHIVES] {
+        // Without data, the oldest request gets through alone, and so teaches the client nothing about the path.
+        needs_fix(Fix::AskInSmallestDatagrams, "rounds", setup, |cluster| {
+            recover_from_outage(cluster, &[], drop_long_datagrams)
+        });
+    }
+}
+
+#[test]
+fn questions_are_answered_if_their_data_goes_in_pieces() {
+    for setup in [WITHOUT_ARCHIVES, SHORT_ARCHIVES] {
+        for disturb in [Testbed::heal, drop_long_datagrams] {
+            let cluster = &mut Testbed::formed(setup, 0, Mutation::NONE);
+            recover_from_outage(cluster, &[7; PAYLOAD_MIN], disturb).unwrap();
+        }
     }
 }
 
@@ -109,7 +136,7 @@ fn refused_in(datagram: &Transit) -> BTreeSet<RequestNo> {
 #[test]
 fn questions_about_expired_retries_are_repeated_if_their_answers_are_lost() {
     needs_fix(Fix::AskAboutFollowers, "rounds", SHORT_ARCHIVES, |cluster| {
-        recover_from_outage(cluster, |cluster| {
+        recover_from_outage(cluster, DATA, |cluster| {
             // Every third datagram with refusals is lost, but no request's twice. A client gives up after a round of
             // questions without any answer, and the last round may have only one.
             let count = Cell::new(0_u32);
