@@ -108,6 +108,8 @@ pub struct Reports {
     needed_from: OrderNo,
     /// The last number that they need of the archives alone, by this server's ledger.
     needed_through: OrderNo,
+    /// For how long a silent archive counts.
+    patience: Span,
 }
 
 impl Reports {
@@ -125,7 +127,13 @@ impl Reports {
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
             needed_through: OrderNo::default(),
+            patience: PATIENCE,
         }
+    }
+
+    /// Sets for how long a silent archive counts. A simulated schedule is shorter than the default.
+    pub const fn set_patience(&mut self, patience: Span) {
+        self.patience = patience;
     }
 
     pub const fn forget(&mut self) {
@@ -282,7 +290,7 @@ impl Reports {
     #[must_use]
     pub fn knows_archive(&self) -> bool {
         let mut on = self.heard.iter().flatten().filter(|heard| heard.report.health != Health::Off);
-        on.any(|heard| self.now.since(heard.at) < PATIENCE)
+        on.any(|heard| self.now.since(heard.at) < self.patience)
     }
 
     /// Where archived transactions can be read. `is_archiving` says that, by the ledger, a majority has had archives.
@@ -308,8 +316,8 @@ impl Reports {
         let Some(joined_at) = self.joined_at else { return Access::Unheard };
         let waited = self.now.since(joined_at);
         match word {
-            Word::Archive if waited < PATIENCE => Access::NotHere,
-            Word::Awaited if waited < PATIENCE => Access::Unheard,
+            Word::Archive if waited < self.patience => Access::NotHere,
+            Word::Awaited if waited < self.patience => Access::Unheard,
             Word::Unsaid if waited < LISTENING => Access::Unheard,
             _ => Access::AllOff,
         }

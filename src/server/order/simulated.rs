@@ -180,6 +180,11 @@ impl Roles {
         self.order.archive.stall.limit = limit;
     }
 
+    /// Sets how long this server waits for a silent archive if it has none that it can read.
+    pub const fn set_archive_timeout(&mut self, timeout: Span) {
+        self.order.archive.peers.set_patience(timeout);
+    }
+
     /// How many reads the archive's thread has been given.
     pub const fn archive_reads(&mut self) -> u64 {
         self.order.archive_reads()

@@ -108,6 +108,7 @@ impl Machine {
         let mut roles = Box::new(Roles::new(&mut host, (settings, clock), peers, access, options.ring_slots, tap));
         roles.reserve_data(options.data);
         roles.allow_data(LONG_DATA_MAX);
+        roles.set_archive_timeout(options.archive_timeout);
         let archive = self.archive_size.map(|size| self.start_archive(&mut roles, size, options, rng.u64(..)));
 
         let mut writer = None;

@@ -95,7 +95,7 @@ pub(super) struct Archive {
     generation: u64,
     /// That ledger has come past all that a predecessor has delivered, so files may be deleted on its word.
     is_ledger_current: bool,
-    peers: Reports,
+    pub(super) peers: Reports,
     pub(super) stall: Stall,
     /// The last order number when this server became a member.
     joined_after: Option<OrderNo>,

@@ -577,3 +577,19 @@ fn a_late_retry_at_a_growing_gap_is_told_that_no_server_can_tell() {
         |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NotMember);
     assert!(!cluster.arrived[before..].iter().any(|datagram| datagram.tells(is_turned_away)));
 }
+
+/// A simulated schedule is shorter than the default timeout, so servers without an archive must take a shorter one too.
+#[test]
+fn servers_without_an_archive_wait_for_a_silent_one_until_the_timeout() {
+    let cluster = &mut Testbed::formed(Setup::of(&[AMPLE, OFF, OFF]), 0, Mutation::NONE);
+    let (tx, token, _) = forgotten_transaction(cluster);
+    for server in [B, C] {
+        cluster.roles(server).set_archive_timeout(Span::secs(3));
+    }
+    cluster.stop(A);
+    let retry = cluster.begin_attempt(tx, DATA, Some(token));
+    cluster.run(2 * SECOND);
+    assert!(!retry.is_done());
+    let told = cluster.join(&retry).result;
+    assert!(matches!(told, Err(SendError::Order(OrderError::WindowExceeded))), "{told:?}");
+}

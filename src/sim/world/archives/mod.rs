@@ -277,6 +277,7 @@ impl World {
         let longest_record = self.longest_record();
         let Some(Archives { by_server, random, timeout, stall_limit, .. }) = &mut self.archives else { return };
         roles.set_stall_limit(*stall_limit);
+        roles.set_archive_timeout(*timeout);
         let server = roles.sender().server.index();
         // The new process has heard no archive's report yet.
         for peer in by_server.iter_mut() {
@@ -304,6 +305,7 @@ impl World {
         archives.stall_limit = archives.stall_limit.min(SHORT_PATIENCE);
         for server in &mut self.servers {
             server.replica.set_stall_limit(archives.stall_limit);
+            server.replica.set_archive_timeout(SHORT_PATIENCE);
         }
         for worker in archives.by_server.iter_mut().filter_map(|archive| archive.worker.as_mut()) {
             worker.set_patience(SHORT_PATIENCE);
