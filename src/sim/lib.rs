@@ -269,6 +269,7 @@
 //! | S361 | a barrier is slow, and the client that waits for it takes long to come back | R-BARRIER | `scenarios` |
 //! | S362 | the only archive that can settle a late retry is on a server that is set aside | R-ASIDE | `scenarios` |
 //! | S363 | a sender that keeps its order has many expired retries, and its path drops long datagrams | R-RESUME | `scenarios` |
+//! | S364 | the only server with an archive restarts, long after the others have joined | R-GONE | `scenarios` |
 
 use std::fmt;
 

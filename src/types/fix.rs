@@ -184,6 +184,10 @@ pub enum Fix {
     AskAboutFollowers,
     /// It asks in datagrams that every path carries.
     AskInSmallestDatagrams,
+    /// It does not take the answers for a sign that the path drops longer ones.
+    LearnNoSizeFromQuestions,
+    /// A server without an archive waits for the first report of a peer that has restarted with one.
+    AwaitRestartedArchive,
     /// A server copies the ledger's oldest transactions for a reader that follows a growing hole.
     EndChase,
     /// A reader skips a growing hole only as far as the peers have confirmed it.

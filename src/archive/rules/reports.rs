@@ -103,6 +103,8 @@ pub struct Reports {
     settled: Option<u64>,
     /// `None` while this server is no member.
     joined_at: Option<LocalTime>,
+    /// When the report of an archive was last forgotten, because its server has restarted.
+    outdated_at: LocalTime,
     now: LocalTime,
     /// The first number that cursors need, as far as this server's archive can tell.
     needed_from: OrderNo,
@@ -124,6 +126,7 @@ impl Reports {
             writers: ServerSet::all(servers),
             settled: None,
             joined_at: None,
+            outdated_at: LocalTime::default(),
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
             needed_through: OrderNo::default(),
@@ -164,10 +167,14 @@ impl Reports {
             self.members[server.index()] = member;
             self.settled = None;
         }
-        let heard = self.heard[server.index()];
+        let Some(heard) = self.heard[server.index()] else { return };
         // Incarnation 0 means that no member is known, which outdates no report.
-        if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
-            self.heard[server.index()] = None;
+        if member.get() == 0 || heard.incarnation == member {
+            return;
+        }
+        self.heard[server.index()] = None;
+        if heard.report.health != Health::Off {
+            self.outdated_at = self.now;
         }
     }
 
@@ -311,10 +318,12 @@ impl Reports {
     }
 
     /// Goes by the peers' envelopes while no report tells of an archive. Each word counts only for a while after
-    /// joining, so that a report which never comes does not hold up readers for ever.
+    /// this server has joined, or a server with an archive has restarted (S364). So a report which never comes does not
+    /// hold up readers for ever.
     fn access_without_report(&self, word: Word) -> Access {
         let Some(joined_at) = self.joined_at else { return Access::Unheard };
-        let waited = self.now.since(joined_at);
+        let waited = self.now.since(joined_at.max(self.outdated_at));
+        mutate!(AwaitRestartedArchive => let waited = self.now.since(joined_at));
         match word {
             Word::Archive if waited < self.patience => Access::NotHere,
             Word::Awaited if waited < self.patience => Access::Unheard,

@@ -7,7 +7,7 @@
 //! for no new place ([`Landmark::ANY_PLACE`]), and their numbers follow one that is never sent, so no server of any
 //! release admits them. All requests then end together, the expired ones as the head does.
 //! **Limits**: a round of questions is repeated only if one of them was answered. Without an answer, a request ends as
-//! any follower does. So questions go in the smallest datagrams, which every path carries.
+//! any follower does. So questions without long data go in the smallest datagrams, which every path carries.
 
 use ordain_types::{LocalTime, OrderNo, Refusal, ServerId, ServerSet, Span, mutate};
 use ordain_wire::client::Refused;
@@ -128,8 +128,9 @@ impl Machine {
                 // It goes as a retry, since only those always name their landmark.
                 flight.attempts = 1;
                 flight.attempts_here = 0;
-                // The questions get no further round if the path drops them all for their size (S363).
-                flight.is_urgent = true;
+                // The questions get no further round if the path drops them all for their size (S363). But long data
+                // is likelier to lose one of its datagrams if those are small.
+                flight.is_urgent |= !flight.has_long_data();
                 mutate!(AskInSmallestDatagrams => flight.is_urgent = false);
                 flight.sent = flight.sent.min(now);
                 flight.was_held = true;

@@ -140,7 +140,12 @@ impl Machine {
             return;
         };
         self.budget.on_reply(slot);
-        self.learn_size_from_refusal(now, server, slot, cause);
+        // A question counts as a retry although nothing was lost, so its answer says nothing about the path.
+        let is_question = self.order.questions.is_some();
+        mutate!(LearnNoSizeFromQuestions => let is_question = false);
+        if !is_question {
+            self.learn_size_from_refusal(now, server, slot, cause);
+        }
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
         }

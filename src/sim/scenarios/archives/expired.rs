@@ -118,14 +118,33 @@ fn s363_expired_retries_fail_together_on_a_path_that_drops_long_datagrams() {
     }
 }
 
+/// Data that does not fit into the smallest datagram.
+const IN_PIECES: &[u8] = &[7; PAYLOAD_MIN];
+
 #[test]
 fn questions_are_answered_if_their_data_goes_in_pieces() {
     for setup in [WITHOUT_ARCHIVES, SHORT_ARCHIVES] {
-        for disturb in [Testbed::heal, drop_long_datagrams] {
-            let cluster = &mut Testbed::formed(setup, 0, Mutation::NONE);
-            recover_from_outage(cluster, &[7; PAYLOAD_MIN], disturb).unwrap();
-        }
+        let cluster = &mut Testbed::formed(setup, 0, Mutation::NONE);
+        recover_from_outage(cluster, IN_PIECES, drop_long_datagrams).unwrap();
     }
+}
+
+#[test]
+fn questions_in_pieces_do_not_shrink_the_datagrams_on_a_sound_path() {
+    needs_fix(Fix::LearnNoSizeFromQuestions, "last request", WITHOUT_ARCHIVES, |cluster| {
+        let token = cluster.token();
+        cluster.send(150);
+        // So many questions go in several bursts, each of which could pass for a loss.
+        let mut outbox: Vec<_> = (0..300).map(|_| (cluster.new_tx(), token)).collect();
+        outbox.push((cluster.new_tx(), cluster.token()));
+        cluster.call(move |connector| recover(connector, &outbox, IN_PIECES));
+
+        let after_last_refusal = cluster.arrived.iter().rev().take_while(|datagram| refused_in(datagram).is_empty());
+        let requests = after_last_refusal.filter(|datagram| matches!(datagram.to, Endpoint::ForClients(_)));
+        let longest = requests.map(|datagram| datagram.bytes.len()).max().unwrap();
+        hold!(longest > PAYLOAD_MIN, "R-RESUME", "the last request goes in pieces of {longest} bytes");
+        Ok(())
+    });
 }
 
 fn refused_in(datagram: &Transit) -> BTreeSet<RequestNo> {

@@ -554,6 +554,22 @@ fn a_server_that_has_just_joined_ends_no_late_retry_before_the_word_of_its_peers
     });
 }
 
+#[test]
+fn s364_nothing_is_called_gone_before_the_first_report_of_the_only_archive_after_its_restart() {
+    needs_fix(Fix::AwaitRestartedArchive, "told Gone", Setup::of(&[AMPLE, OFF, OFF]), |cluster| {
+        cluster.send(2 * PAST_RETENTION);
+        // B has been a member for longer than it waits for an archive.
+        cluster.roles(B).set_archive_timeout(Span::secs(3));
+        cluster.run(4 * SECOND);
+        cluster.lose(|datagram| datagram.for_archive().is_some());
+        cluster.stop(A);
+        cluster.start(A);
+        let told = cluster.read(B, 1);
+        hold!(told == Told::AskElsewhere, "R-GONE", "a reader is told {told:?} of what A has");
+        Ok(())
+    });
+}
+
 /// C has restarted, and knows of the archives only from its peers' envelopes.
 #[test]
 fn the_first_cursor_is_not_refused_as_gone_by_a_server_without_reports() {
