@@ -1,5 +1,5 @@
 # Three servers for development. In this directory:
-#   docker compose run --rm cli init /etc/ordain --hosts ordain-1,ordain-2,ordain-3     # once; builds the image
+#   docker compose run --rm cli init /etc/ordain --development --hosts ordain-1,ordain-2,ordain-3     # once; builds the image
 #   docker compose up --wait
 name: ordain
 

@@ -59,7 +59,7 @@ fn init_writes_a_cluster_that_checks_out() {
     let check = ordain(dir.path(), &["config", "check", "a/d/ordain.toml"]);
     assert_eq!(
         (check.status, check.out.as_str()),
-        (0, "a/d/ordain.toml: ok: 5 servers, auth keyed\n"),
+        (0, "a/d/ordain.toml: ok: 5 servers, auth keyed, journal on\n"),
         "{}",
         check.err
     );
@@ -79,11 +79,12 @@ fn init_over_hosts_gives_each_the_same_ports() {
 }
 
 #[test]
-fn init_turns_the_journal_on_for_real_hosts_and_says_so() {
+fn init_turns_the_journal_on_unless_told_otherwise_and_says_so() {
     for (flags, is_on) in [
-        ("--servers 3", false),
-        ("--hosts localhost,127.0.0.2,127.0.0.3", false),
-        ("--hosts ::1", false),
+        ("--servers 3", true),
+        ("--servers 3 --no-journal", false),
+        ("--hosts ::1", true),
+        ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3 --development", true),
         ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3", true),
         ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3 --no-journal", false),
         ("--journal", true),
@@ -92,14 +93,48 @@ fn init_turns_the_journal_on_for_real_hosts_and_says_so() {
         let run = ordain(dir.path(), &["init", "d"].into_iter().chain(flags.split(' ')).collect::<Vec<_>>());
         let said = if is_on { "The journal is on: " } else { "The journal is off: " };
         assert!(run.status == 0 && run.err.contains(said), "{flags}: {}", run.err);
-        // The file has the section only if the journal is on.
-        let text = fs::read_to_string(dir.path().join("d/ordain.toml")).unwrap();
-        assert_eq!(text.contains("\n[journal]"), is_on, "{flags}");
         let check = |more: &[&str]| ordain(dir.path(), &[&["config", "check", "d/ordain.toml"], more].concat()).out;
         assert_eq!(check(&[]).ends_with(", journal on\n"), is_on, "{flags}");
         assert!(check(&["--set", "journal.on=false"]).ends_with("auth keyed\n"), "{flags}");
     }
     refused(scratch().path(), &["init", "d", "--journal", "--no-journal"], 2, &["cannot be used with"]);
+}
+
+#[test]
+fn init_gives_real_hosts_the_production_settings_unless_it_is_asked_for_development() {
+    let keys = ["encryption", "bootstrap", "read.allowed", "write.allowed", "act.allowed", "admin.allowed"];
+    let safe = ["required", "manual", "none", "none", "none", "none"];
+    let open = ["off", "auto", "all", "all", "inherit", "inherit"];
+    for (flags, values, metrics_port) in [
+        ("--hosts 10.0.0.1", safe, 9464),
+        ("--hosts db-1,db-2,db-3 --production", safe, 9464),
+        ("--hosts 10.0.0.1 --development", open, 9464),
+        ("--production", safe, 0),
+        ("--hosts localhost,127.0.0.2,127.0.0.3", open, 0),
+    ] {
+        let dir = scratch();
+        assert_eq!(
+            ordain(dir.path(), &["init", "d"].into_iter().chain(flags.split(' ')).collect::<Vec<_>>()).status,
+            0
+        );
+        let shown = ordain(dir.path(), &["config", "show", "d/ordain.toml"]).out;
+        let lines = keys.iter().zip(values).map(|(key, value)| format!("{key} = \"{value}\""));
+        for line in lines.chain([format!("metrics.port = {metrics_port} "), "metrics.listen = \"loopback\"".to_owned()])
+        {
+            assert!(shown.contains(&line), "{flags}: {line} is not in {shown}");
+        }
+        assert_eq!(ordain(dir.path(), &["config", "check", "d/ordain.toml"]).status, 0, "{flags}");
+    }
+    refused(scratch().path(), &["init", "d", "--production", "--development"], 2, &["cannot be used with"]);
+}
+
+#[test]
+fn keygen_refuses_the_names_that_have_rights_of_their_own() {
+    let dir = cluster();
+    for (name, fix) in [("local", "choose another name"), ("monitor:nagios", "--monitor nagios")] {
+        refused(dir.path(), &["keygen", "--config", "d/ordain.toml", "--client", name, "a.key"], 2, &[fix]);
+        assert!(!dir.path().join("a.key").exists());
+    }
 }
 
 #[test]
@@ -118,7 +153,7 @@ fn check_covers_the_journal() {
     refused(dir.path(), &[&check[..], &small].concat(), 2, &["the default is \"16MiB\""]);
     let file = dir.path().join("d/ordain.toml");
     let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace("# on = false", "on = true")).unwrap();
+    fs::write(&file, text.replace("# on = true", "on = true")).unwrap();
     refused(dir.path(), &check, 2, &["the nearest known key is `journal.on`"]);
     fs::write(&file, text + "[journal]\ndir = \"/mnt/j\"\n").unwrap();
     refused(
@@ -293,7 +328,7 @@ fn control_characters_are_shown_and_not_sent() {
 fn sizes_that_a_host_cannot_have_are_refused_by_their_settings() {
     let dir = scratch();
     let _ports = init_on_free_ports(dir.path());
-    let serve = |set| ["serve", "--config", "d/ordain.toml", "--id", "1", "--set", set];
+    let serve = |set| ["serve", "--config", "d/ordain.toml", "--id", "1", "--set=journal.on=false", "--set", set];
     refused(dir.path(), &serve("engine.send_buffers=32768"), 2, &["engine.send_buffers = 32768"]);
     let text = "ulimit -v 2000000; exec \"$0\" \"$@\"";
     let program = env!("CARGO_BIN_EXE_ordain");
@@ -375,7 +410,7 @@ fn check_looks_at_the_key() {
 fn auth_none_is_warned_about() {
     let dir = cluster();
     let run = ordain(dir.path(), &["config", "check", "d/ordain.toml", "--set", "auth=none"]);
-    assert_eq!((run.status, run.out.as_str()), (0, "d/ordain.toml: ok: 3 servers, auth none\n"));
+    assert_eq!((run.status, run.out.as_str()), (0, "d/ordain.toml: ok: 3 servers, auth none, journal on\n"));
     assert!(run.err.contains("warning") && run.err.contains("forge"), "{}", run.err);
     refused(
         dir.path(),
@@ -658,7 +693,10 @@ fn commands_find_the_configuration_without_a_flag() {
     let with = |named: &str, args: &[&str]| {
         run_of(Command::new(env!("CARGO_BIN_EXE_ordain")).current_dir(&dir).env("ORDAIN_CONFIG", named).args(args))
     };
-    assert_eq!(with("d/ordain.toml", &["config", "check"]).out, "d/ordain.toml: ok: 3 servers, auth keyed\n");
+    assert_eq!(
+        with("d/ordain.toml", &["config", "check"]).out,
+        "d/ordain.toml: ok: 3 servers, auth keyed, journal on\n"
+    );
     assert_eq!(with("d/ordain.toml", &["keygen", "--client", "a", "a.key"]).status, 0);
     assert_eq!(with("gone.toml", &["config", "check", "d/ordain.toml"]).status, 0, "the argument comes first");
     for command in [

@@ -23,7 +23,7 @@ def compose():
     def run(*args):
         return Container(list(args), cli["environment"], cli["volumes"]).output()
 
-    run("init", "/etc/ordain", "--hosts", ",".join(services))
+    run("init", "/etc/ordain", "--development", "--hosts", ",".join(services))
     servers = {name: Container(it["command"], it["environment"], it["volumes"]) for name, it in services.items()}
     names.update({name: server.address for name, server in servers.items()})
     for name, server in servers.items():

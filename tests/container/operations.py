@@ -90,7 +90,7 @@ class Load:
         while not cluster.is_over:
             with self.paused:
                 if not self.generator or self.generator.poll() is not None:
-                    load = self.command("load --test-ids --rate 500 --duration 10s")
+                    load = self.command("load --rate 500 --duration 10s")
                     self.generator = subprocess.Popen(load, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
                     cluster.processes.append(self.generator)
                 order = self.command("order --participants 7 --json --timeout 10s")

@@ -67,10 +67,12 @@ pub fn addresses_in(config: &Path, name: &str) -> Addresses {
     addresses
 }
 
-/// Writes a configuration with `n` servers on the loopback, and settings such as `journal.on=true`.
+/// Writes a configuration with `n` servers on the loopback, and these settings. It has no journal unless they
+/// include `journal.on=true`.
 pub fn write_config(path: &Path, n: u8, first_port: u16, settings: &[impl AsRef<str>]) {
     let entries = template::entries(&vec![Ipv4Addr::LOCALHOST.to_string(); n.into()], first_port).unwrap();
-    let settings: Vec<_> = settings.iter().map(|setting| setting.as_ref().split_once('=').unwrap()).collect();
+    let settings = settings.iter().map(AsRef::as_ref).chain(["journal.on=false"]);
+    let settings: Vec<_> = settings.map(|setting| setting.split_once('=').unwrap()).collect();
     fs::write(path, template::render(&entries, &settings)).unwrap();
 }
 
@@ -148,6 +150,13 @@ impl Cluster {
             text = text.replacen("host = \"127.0.0.1\"", &format!("host = \"{}\"", host(id)), 1);
         }
         fs::write(self.config(), text).unwrap();
+        crate::choices::make_open(&self.config());
+    }
+
+    /// Prepares the configuration for addresses that a test gives with `--set`.
+    pub fn made_open(self) -> Self {
+        crate::choices::make_open(&self.config());
+        self
     }
 
     pub fn started(mut self) -> Self {
@@ -169,7 +178,8 @@ impl Cluster {
     /// The same, written by another build.
     pub fn prepare_by(mut program: Command, n: u8, settings: &[&str]) -> Self {
         let mut cluster = Self::empty(tempfile::tempdir().unwrap(), n, settings);
-        program.arg("init").arg(cluster.dir());
+        // A test that wants the journal turns it on. Most do not depend on it, and run faster without.
+        program.args(["init", "--no-journal"]).arg(cluster.dir());
         printed(program.args(["--servers", &n.to_string(), "--base-port", &cluster.first_port().to_string()]));
         match std::env::var("ORDAIN_TEST_PATH").as_deref() {
             Ok("af_xdp") => return cluster.on_af_xdp(),

@@ -11,6 +11,7 @@
     reason = "only tests and benchmarks use this crate"
 )]
 
+pub mod choices;
 pub mod cluster;
 pub mod command;
 mod counted;

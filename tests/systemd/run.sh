@@ -205,7 +205,7 @@ told() {
 log_has() { on "$1" journalctl -u "ordain@$2" -p "${4:-debug}" -o cat | grep -e "$3" >/dev/null; }
 told 1 1 'ordain init'
 begun=$(now)
-on 1 ordain init /etc/ordain --production --hosts 10.0.0.1,10.0.0.2,10.0.0.3 >/dev/null 2>&1
+on 1 ordain init /etc/ordain --hosts 10.0.0.1,10.0.0.2,10.0.0.3 >/dev/null 2>&1
 sed -i 's/^# profile = "standard"/profile = "laptop"/' "$etc/ordain.toml"
 for host in 2 3; do cp -p "$etc/ordain.toml" "$etc/cluster.key" "$work/$host/root/etc/ordain/"; done
 chmod 644 "$etc/cluster.key"

@@ -61,7 +61,7 @@ impl Site {
         fs::create_dir(cluster.dir())?;
         let mut site = Self { cluster, _journals: journals };
 
-        let production = if case.is_production { "--production" } else { "" };
+        let production = if case.is_production { "--production" } else { "--no-journal" };
         site.ordain(&format!("init . --base-port {} {production}", site.cluster.first_port()))?;
         if !hosts.is_empty() {
             let addresses: Vec<_> = hosts.iter().map(Host::own_address).collect();

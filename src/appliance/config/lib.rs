@@ -3,6 +3,7 @@
 //! - [`schema`] declares every setting once; [`template`] and `reference` generate `ordain.toml` and
 //!   `docs/reference/settings.md` from it.
 //! - `reader` takes the file and the overrides apart; `constraints` refuses settings that do not go together.
+//! - [`choices`] has the settings that a server on a real address must be given explicitly.
 //! - [`value`] and [`units`] parse values; [`error`] has the errors, each with its fix.
 //! - [`server_list`], [`thread_map`], [`acl`] and [`flow_weights`] parse the structured settings.
 //! - [`directories`] lists a server's directories, and finds those that cannot be used together.
@@ -23,6 +24,7 @@
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod acl;
+pub mod choices;
 mod constraints;
 mod defaults;
 pub mod directories;
@@ -309,6 +311,16 @@ impl Config {
         let rows = SETTINGS.iter().zip(&self.values).filter(|(setting, _)| setting.scope != Scope::Local);
         pairs.extend(rows.map(|(setting, (value, _))| (setting.key, as_number(value))));
         SharedSettings { pairs }
+    }
+}
+
+impl Settings {
+    /// The defaults with these overrides, for a command that runs without a file.
+    ///
+    /// # Errors
+    /// Everything that is wrong with the overrides.
+    pub fn overridden(overrides: &[String]) -> Result<Self, Faults> {
+        reader::read_overrides(overrides)
     }
 }
 
@@ -602,14 +614,11 @@ mod tests {
     }
 
     #[test]
-    fn journal_is_off_and_in_the_state_directory_unless_set() {
+    fn journal_is_on_and_in_the_state_directory_unless_set() {
         let config = parse(ONE, &[]).unwrap();
         let id = config.servers()[0].id;
         let journal = &config.settings().journal;
-        assert_eq!(
-            (journal.on, journal.size, journal.patience),
-            (false, 256 << 20, Some(ordain_types::Span::secs(30)))
-        );
+        assert_eq!((journal.on, journal.size, journal.patience), (true, 256 << 20, Some(ordain_types::Span::secs(30))));
         let dir = |set: &[&str]| parse(ONE, set).unwrap().journal_dir(id);
         assert_eq!(dir(&[]), Path::new("d/state-1/journal"));
         assert_eq!(dir(&["state_dir=/var/s{id}"]), Path::new("/var/s1/journal"));

@@ -30,8 +30,7 @@ struct Reader<'t> {
 }
 
 pub(crate) fn read(path: &Path, text: &str, overrides: &[String]) -> Result<Config, Faults> {
-    let mut reader =
-        Reader { path, text, faults: Faults::default(), written: Vec::new(), servers: ServerRows::default() };
+    let mut reader = Reader::new(path, text);
     reader.file()?;
     for text in overrides {
         reader.set(text);
@@ -48,7 +47,20 @@ pub(crate) fn read(path: &Path, text: &str, overrides: &[String]) -> Result<Conf
     if faults.is_empty() { Ok(config) } else { Err(faults) }
 }
 
-impl Reader<'_> {
+pub(crate) fn read_overrides(overrides: &[String]) -> Result<Settings, Faults> {
+    let mut reader = Reader::new(Path::new(""), "");
+    for text in overrides {
+        reader.set(text);
+    }
+    let settings = Settings::from_values(reader.values().iter().map(|(value, _)| value));
+    if reader.faults.is_empty() { Ok(settings) } else { Err(reader.faults) }
+}
+
+impl<'t> Reader<'t> {
+    fn new(path: &'t Path, text: &'t str) -> Self {
+        Self { path, text, faults: Faults::default(), written: Vec::new(), servers: ServerRows::default() }
+    }
+
     fn syntax_fault(&self, error: &toml::de::Error) -> ConfigFault {
         let message = error.message().replace('\n', " ");
         match error.span() {

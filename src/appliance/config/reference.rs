@@ -8,7 +8,9 @@ const WIDTH: usize = 120;
 
 const INTRODUCTION: &str = r#"# Settings
 
-All servers of a cluster use the same `ordain.toml`. It lists the servers; everything else has a default.
+All servers of a cluster use the same `ordain.toml`. It lists the servers, and everything else has a default. But a
+server that other hosts can reach starts only if the file also sets `encryption`, `bootstrap`, `journal.on` and the four
+`allowed` lists, as `ordain init` does.
 
 ```toml
 [[server]]             # 1, 3, 5 or 7 of these

@@ -509,7 +509,7 @@ settings! {
     journal("journal."): Journal {
         /// Whether a server syncs transactions to its disk before it votes on them. If a majority does, the order
         /// survives a power cut of all servers. With `false`, a server writes its state only at a clean stop.
-        on: bool = "false", Local, Kind::Flag;
+        on: bool = "true", Local, Kind::Flag;
         /// The directory of a server's journal, or of the state that it writes at a clean stop. `{id}` stands for the
         /// server's id, and a leading `{state_dir}` for that setting. To change it, stop the server and move the
         /// directory.
@@ -630,9 +630,8 @@ settings! {
     /// Settings for `ordain load`. Servers ignore this section.
     load("load."): Load {
         /// Whether the load uses the participant ids that are reserved for tests, from 4200000001 on. With `false`, it
-        /// uses up sequence numbers of participants 1 to 1,000, and a real participant with one of these ids would wait
-        /// for the test's transactions.
-        test_ids: bool = "false", Local, Kind::Flag;
+        /// sends to participants 1 to 1,000, and a real participant with one of these ids gets the test's transactions.
+        test_ids: bool = "true", Local, Kind::Flag;
     }
     /// Limits beyond which requests are refused.
     limits("limits."): Limits {

@@ -84,7 +84,7 @@ impl RequestNo {
 }
 
 impl NodeId {
-    /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load --test-ids`.
+    /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load`.
     ///
     /// Do not give one to a real participant: it would wait for the test's transactions, which nobody forwards. The
     /// servers treat these ids like any other.

@@ -116,6 +116,8 @@ fn check(file: &File, id: Option<u8>) -> Result<ExitCode, Error> {
             return Ok(if faults.is_denied() { Status::Permission.into() } else { Status::Usage.into() });
         }
     };
+    // No server would start with such a file, so it is refused on every host.
+    config.check_choices().map_err(Error::usage)?;
     // Reading the key checks it.
     config.cluster_key()?;
     let hosts = check_hosts(&config)?;

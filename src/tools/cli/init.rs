@@ -10,10 +10,10 @@ use std::process::ExitCode;
 
 use ordain_keys as keys;
 use ordain_os::resolver::Resolver;
+use ordain_server::config::choices::{CHOICES, JOURNAL};
 use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families};
 use ordain_server::config::value::{Kind, Wrong, is_loopback};
 use ordain_server::config::{Config, template};
-use ordain_server::rights::Right;
 use ordain_server::startup::permissions;
 use ordain_types::{NodeId, SERVERS_MAX, typed};
 
@@ -23,11 +23,15 @@ use crate::{keygen, out};
 
 const EXAMPLES: &str = "Examples:
   ordain init d                                   three servers on this host, ports 7100 to 7105
-  ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101
-  ordain init /etc/ordain --production --hosts a,b,c   one server on each host, with production settings
+  ordain init /etc/ordain --hosts 10.0.0.1,10.0.0.2,10.0.0.3   a production cluster, ports 7100 and 7101
+  ordain init d --development --hosts a,b,c       an open cluster on three hosts
 
-With the journal on, ordered transactions survive even if all servers lose power, but each answer waits for a disk \
-sync. The journal is on by default with --hosts, unless all hosts are loopback addresses.";
+A cluster that other hosts can reach gets the production settings. It requires encryption, and its clients have only \
+the rights that you grant them. You must run `ordain new-instance` for each server before its first start, so that \
+servers with empty disks never form a new cluster by accident. Metrics are served on each host's loopback address.";
+
+/// The port that the manual's configuration for Prometheus scrapes.
+const METRICS_PORT: &str = "9464";
 
 /// What `ordain init` takes.
 #[derive(Debug, clap::Args)]
@@ -45,17 +49,20 @@ pub struct Args {
     /// The first UDP port. Each server uses two, and servers on one host get consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = template::BASE_PORT, value_parser = |text: &str| number(text, 1..=u16::MAX))]
     base_port: u16,
-    /// Turn the journal on, even for servers on the loopback address
+    /// Sync each transaction to disk before it is answered, so that it survives a power cut of all servers. This is
+    /// the default
     #[arg(long)]
     journal: bool,
-    /// Leave the journal off, even with --hosts or --production
+    /// Turn the journal off. Answers come sooner, but the order is lost if a majority of the servers crashes
     #[arg(long, conflicts_with = "journal")]
     no_journal: bool,
-    /// Use the settings for production. The journal is on. Encryption is required. Clients have only the rights that
-    /// you grant them. You must run `ordain new-instance` for each server before its first start, so that servers with
-    /// empty disks never form a new cluster by accident
+    /// Use the production settings even for servers on the loopback address
     #[arg(long)]
     production: bool,
+    /// Create an open cluster even on real hosts: nothing is encrypted, every key has every right, and servers with
+    /// empty disks start a new order by themselves
+    #[arg(long, conflicts_with = "production")]
+    development: bool,
 }
 
 /// Why the cluster's files were not created.
@@ -85,9 +92,21 @@ enum InitError {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let loopback = || vec!["127.0.0.1".to_owned(); usize::from(args.servers)];
     let hosts = args.hosts.as_deref().map_or_else(loopback, hosts);
-    let has_journal =
-        !args.no_journal && (args.journal || args.production || !hosts.iter().all(|host| is_loopback(host)));
-    let set = settings_for(args, &hosts, has_journal)?;
+    let has_real_host = !hosts.iter().all(|host| is_loopback(host));
+    let is_production = args.production || (has_real_host && !args.development);
+    let mut set = settings_for(args, &hosts)?;
+    if args.no_journal {
+        set.push((JOURNAL, "false"));
+    }
+    if is_production || has_real_host {
+        // The first value of a key counts, so this does not undo `--no-journal`.
+        set.push((JOURNAL, "true"));
+        let others = CHOICES.iter().filter(|choice| choice.key != JOURNAL);
+        set.extend(others.map(|choice| (choice.key, if is_production { choice.safe } else { choice.open })));
+    }
+    if has_real_host {
+        set.push(("metrics.port", METRICS_PORT));
+    }
     let text = text(&hosts, args.base_port, &set)?;
     let config = args.dir.join("ordain.toml");
     let key = args.dir.join("cluster.key");
@@ -109,27 +128,19 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     permissions::hand_over(&key, 0o600, 0);
     out::line(config.display())?;
     out::line(key.display())?;
-    say_what_follows(args, &config, has_journal);
+    say_what_follows(args, &config, is_production);
     Ok(ExitCode::SUCCESS)
 }
 
-/// The settings that the new file sets, each with its value.
-fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<(&'static str, &'static str)>, Error> {
+/// The sizes and paths that suit these hosts, each with its value.
+fn settings_for(args: &Args, hosts: &[String]) -> Result<Vec<(&'static str, &'static str)>, Error> {
     // Without `--hosts`, all servers share the memory and the disk of this host.
     let mut set = match args.hosts {
         None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
-        Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
+        Some(_) => vec![("archive.size", "100GiB")],
     };
     // The default is lower for the sake of existing readers in C with short buffers. A new cluster has none.
     set.push(("write.data_max", "64000"));
-    if args.production {
-        set.push(("bootstrap", "manual"));
-        set.extend(Right::ALL.map(|right| (right.setting(), "none")));
-        set.push(("encryption", "required"));
-    }
-    if has_journal {
-        set.push(("journal.on", "true"));
-    }
     if is_ipv6(hosts)? {
         // IPv6 headers are 20 bytes longer.
         set.push(("wire.payload", "1452"));
@@ -144,17 +155,17 @@ fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<
     Ok(set)
 }
 
-fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
-    out::note(if has_journal {
-        "The journal is on: transactions survive even if all servers lose power, but each answer waits for a disk sync."
-    } else {
+fn say_what_follows(args: &Args, config: &Path, is_production: bool) {
+    out::note(if args.no_journal {
         "The journal is off: transactions survive a clean shutdown, but can be lost if a majority of the servers lose \
          power. See [journal] in ordain.toml."
+    } else {
+        "The journal is on: transactions survive even if all servers lose power, but each answer waits for a disk sync."
     });
     out::note(
         "The archive is on: each server keeps up to seven days of transactions on disk. See [archive] in ordain.toml.",
     );
-    if args.production {
+    if is_production {
         out::note(format_args!(
             "Clients have no rights yet. To write a new client key to FILE and grant it access to the participants \
              (shards) in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
@@ -165,6 +176,8 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
              server's host, where N is the server's id: ordain new-instance --config {} --id N",
             out::quoted(&config)
         ));
+    } else {
+        out::note("This cluster is for development: nothing is encrypted, and every key has every right.");
     }
     match args.hosts {
         None => out::note(format_args!(

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use ordain_keys::{self as keys, KeyError};
+use ordain_keys::{self as keys, KeyError, LOCAL};
 use ordain_server::config::schema::Auth;
 use ordain_types::NodeId;
 use ordain_wire::auth::{MONITOR, NAME_MAX, check_name};
@@ -77,6 +77,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         ));
         return Ok(ExitCode::SUCCESS);
     };
+    if args.client.is_some() && args.participant.is_none() {
+        check_unreserved(name)?;
+    }
     let config = load(&locate(args.config.as_deref())?, &[])?;
     if config.settings().cluster.auth == Auth::None {
         return Err(Error::usage(NoAuth(config.path().to_owned())));
@@ -118,6 +121,23 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     out::note(format_args!("{}: {what}", args.file.display()));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses the names to which the servers give rights that no list has granted.
+fn check_unreserved(name: &str) -> Result<(), Error> {
+    if name == LOCAL {
+        return Err(Error::usage(format!(
+            "--client: the name {LOCAL} is reserved for the holder of the cluster key, who has every right and cannot \
+             be revoked; choose another name"
+        )));
+    }
+    match name.strip_prefix(MONITOR) {
+        Some(rest) => Err(Error::usage(format!(
+            "--client: names that begin with {MONITOR} are reserved for monitoring tools; use `--monitor {rest}`, or \
+             choose another name"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The full name of a monitor.

@@ -40,22 +40,23 @@ fn load_of_a_cluster_on_real_hosts_leaves_real_participants_alone() {
         (status, &report["participant_ids"]),
         (Some(0), &json!({"first": 4_200_000_001_u32, "last": 4_200_000_003_u32}))
     );
-    assert!(!said.contains("uses up"), "{said}");
+    assert!(!said.contains("real participant"), "{said}");
     assert_eq!(sequence(&cluster, "1"), 1);
     assert!(sequence(&cluster, "4200000001").as_u64() > Some(1));
 }
 
 #[test]
-fn load_keeps_its_ids_and_says_so_unless_it_is_told_to_take_test_ids() {
+fn load_without_a_configuration_takes_test_ids_unless_it_is_told_otherwise() {
     let cluster = Cluster::start(1);
     let path = cluster.file("trace");
     for test_ids in [false, true] {
         let mut load = ordain();
         load.args(["load", "--json", "--servers", &cluster.client_address(1).to_string()]).args(BRIEF);
         load.arg("--key").arg(cluster.key_file(&format!("tester-{test_ids}"))).arg("--trace").arg(&path);
-        load.args(test_ids.then_some("--test-ids"));
+        load.args((!test_ids).then_some("--set=load.test_ids=false"));
         let (status, _, said) = run(load);
-        let is_warning = |line: &&str| line.contains("participants 1 to 1000. ") && line.contains("Use --test-ids");
+        let is_warning =
+            |line: &&str| line.contains("participants 1 to 1000. ") && line.contains("load.test_ids is false");
         let reported = said.lines().filter(is_warning).count();
         assert_eq!((status, reported), (Some(0), usize::from(!test_ids)), "{said}");
         let ids: Vec<NodeId> =

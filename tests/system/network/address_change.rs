@@ -26,7 +26,7 @@ fn host_is_replaced_by_one_with_another_address_under_load() {
 /// too.
 #[test]
 fn name_without_an_address_costs_only_its_own_server() {
-    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "server.3.host=no-such-host.invalid"]);
+    let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "server.3.host=no-such-host.invalid"]).made_open();
     for id in [1, 2] {
         cluster.run(&format!("new-instance --id {id} --vacant 3")).printed();
         cluster.spawn(id, &[]);

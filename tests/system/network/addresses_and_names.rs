@@ -66,7 +66,8 @@ fn server_on_all_addresses_answers_from_the_one_that_was_asked_in_ipv6() {
 fn single_server_whose_own_name_leads_to_the_loopback_is_reached_from_outside() {
     on_routed(|net| {
         net.name(1, |_| "127.0.1.1".to_owned());
-        let mut cluster = Cluster::prepare(1, &["server.1.host=ord-1", "engine.map=order | ingress+ingress"]);
+        let mut cluster =
+            Cluster::prepare(1, &["server.1.host=ord-1", "engine.map=order | ingress+ingress"]).made_open();
         cluster.spawn_by(net.on(1, &ordain()), 1, &[]);
         cluster.wait_log(1, "ready: instance");
         for address in ["10.8.1.2", "10.8.1.3", "[fd08:1::2]", "[fd08:1::3]", "[fe80::1%lan0]"] {
@@ -215,7 +216,7 @@ fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
             let output = net.on(1, ordain().args(args.split(' '))).output().unwrap();
             (output.status.code(), String::from_utf8(output.stderr).unwrap())
         };
-        assert_eq!(run("init DIR/d --hosts fe80::1%lan0,[fe80::2%lan0],fe80::3%lan0").0, Some(0));
+        assert_eq!(run("init DIR/d --development --hosts fe80::1%lan0,[fe80::2%lan0],fe80::3%lan0").0, Some(0));
         assert!(std::fs::read_to_string(dir.path().join("d/ordain.toml")).unwrap().contains("\npayload = 1452"));
         // The disk of this host may be too small for the default archive, which would be warned of.
         assert_eq!(run("config check DIR/d/ordain.toml --set archive.size=1MiB"), (Some(0), String::new()));

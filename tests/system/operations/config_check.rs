@@ -144,7 +144,7 @@ fn a_start_with_another_number_of_servers_misleads_no_later_check() {
 #[test]
 fn an_address_that_the_servers_host_does_not_have_is_found() {
     in_own_network(|_| {
-        let mut cluster = Cluster::prepare(1, &SMALL);
+        let mut cluster = Cluster::prepare(1, &SMALL).made_open();
         let public = ["--set", "server.1.host=198.51.100.1"];
         let fix = "`listen = \"all\"`";
         // Nothing shows yet that this host is meant to run a server.
@@ -168,7 +168,7 @@ fn an_address_that_the_servers_host_does_not_have_is_found() {
 #[test]
 fn servers_of_one_host_may_share_a_port_only_at_different_addresses() {
     in_own_network(|_| {
-        let cluster = Cluster::prepare(3, &SMALL);
+        let cluster = Cluster::prepare(3, &SMALL).made_open();
         let shared = format!("server.2.peer_port={}", cluster.peer_address(1).port());
         let check = |more: &str, code, words| {
             let flags = format!("--set server.1.host=127.0.0.1 --set {shared} {more}");

@@ -37,7 +37,7 @@ fn each_server_answers_the_probes_for_itself() {
 #[test]
 fn a_late_name_is_waited_for_and_the_host_of_another_server_is_named() {
     on_routed(|net| {
-        let cluster = Cluster::prepare(3, &[]);
+        let cluster = Cluster::prepare(3, &[]).made_open();
         let serve = |host: fn(u8) -> String, more: &[&str]| {
             let mut command = ordain();
             command.args(["serve", "--config"]).arg(cluster.config()).args(more);

@@ -1,5 +1,8 @@
 //! The files of a host: configuration, instance file, metrics, traces, and the record of `ordain tune`.
+use ordain_server::config::Config;
+use ordain_support::choices;
 use ordain_tune::record;
+use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 
@@ -11,7 +14,7 @@ use super::history::{FIRST, SECOND, SEVENTH};
 use super::sample::{Kind, Sample};
 use crate::support::load::{self, Load};
 use crate::support::releases::Program;
-use crate::support::{ordain, printed, wait_until};
+use crate::support::{Run, ordain, printed, wait_until};
 
 const VERIFY: &str = "verify --json run.trace";
 const SHOW_LOAD: &str = "hist show --json run.hlog";
@@ -53,9 +56,37 @@ fn check_basics(sample: &mut Sample) {
         sample.assert_same_output(words);
     }
 
+    check_on_a_real_address(sample);
+
     let instance = sample.kept(STATUS)[0]["instance"].as_str().unwrap().to_owned();
     sample.cluster.spawn(1, &[]);
     sample.cluster.wait_log(1, &format!("instance {instance} is lost"));
+}
+
+/// The same file is refused on a real address. The lines that the error offers give what the file meant to the release
+/// that wrote it, or else the production settings, and change nothing else.
+fn check_on_a_real_address(sample: &Sample) {
+    let keys =
+        ["encryption", "bootstrap", "journal.on", "read.allowed", "write.allowed", "act.allowed", "admin.allowed"];
+    let as_released = ["off", "auto", "false", "all", "all", "inherit", "inherit"];
+    let production = ["required", "manual", "true", "none", "none", "none", "none"];
+    let path = sample.file("real.toml");
+    let stored = fs::read_to_string(sample.file("ordain.toml")).unwrap().replace("127.0.0.1", "192.0.2.1");
+    let rows = || Config::load(&path, &[]).unwrap().rows().map(|row| (row.key, row.value)).collect::<BTreeMap<_, _>>();
+    for (heading, values) in [(choices::OPEN, as_released), (choices::PRODUCTION, production)] {
+        fs::write(&path, &stored).unwrap();
+        let mut expected = rows();
+        // Some samples have turned the journal on themselves.
+        let is_unset = |key: &str| key != "journal.on" || !stored.contains("\non = ");
+        expected.extend(keys.into_iter().zip(values.map(str::to_owned)).filter(|(key, _)| is_unset(key)));
+        let run = |words| Run::of(&mut sample.cluster.command(words));
+        assert!(run("config check real.toml").expect(2, heading).contains("must set"));
+        let refusal = run("serve --config real.toml --id 1");
+        refusal.expect(2, heading);
+        choices::add_lines(&path, &refusal.err, heading);
+        assert_eq!(rows(), expected);
+        assert!(run("config check real.toml").is_success());
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use ordain_keys::{self as keys, KeyError};
 
 use super::ports::Ports;
+use crate::config::choices::JOURNAL;
 use crate::config::error::Faults;
 use crate::config::template;
 use crate::startup::StartError;
@@ -68,7 +69,9 @@ impl Files {
         let name = format!("ordain-{purpose}-{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&name).permissions(Permissions::from_mode(0o700)).tempdir();
         let files = Self { dir: dir.map_err(system("a temporary directory"))?, _ports: ports };
-        fs::write(files.config(), template::render(&entries, settings)).map_err(system("a configuration"))?;
+        // The directory is deleted with the cluster, so a journal would only cost time. The first value of a key counts.
+        let settings = [settings, &[(JOURNAL, "false")]].concat();
+        fs::write(files.config(), template::render(&entries, &settings)).map_err(system("a configuration"))?;
         keys::create_cluster(&files.dir().join("cluster.key"), &keys::generate()?)?;
         Ok(files)
     }

@@ -88,6 +88,9 @@ pub enum StartError {
     /// The cluster key cannot be read.
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// The configuration does not say how safe the cluster is to be.
+    #[error(transparent)]
+    Unchosen(#[from] crate::config::choices::Unchosen),
     /// An address of the configuration does not resolve.
     #[error("server {id}: {host}: {cause}; use an IP address, or a name that this host can resolve")]
     Address {
@@ -623,6 +626,7 @@ pub fn start(config: &Config, id: ServerId) -> Result<Assembly, StartError> {
 /// # Errors
 /// As [`start`], and [`StartError::Stopped`].
 pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool) -> Result<Assembly, StartError> {
+    config.check_choices()?;
     let mut plan = Plan::new(config, id, is_stopped);
     let settings = config.settings();
     let (mut reload, keyring) = Reload::open(config, id)?;

@@ -134,12 +134,6 @@ impl Grants {
         let path = config.path();
         let given = [&self.write, &self.read, &self.act, &self.admin].map(Option::as_deref);
         let is_any_given = given.iter().any(Option::is_some);
-        let has_fixed_rights = name == LOCAL || name.starts_with(MONITOR);
-        if is_any_given && has_fixed_rights {
-            return Err(Error::usage(format!(
-                "the name {name} is reserved, and its rights are built in and cannot be changed; choose another name"
-            )));
-        }
         let before = Config::text(path)?;
         let mut edit = Edit { after: before.clone(), before, warnings: Vec::new() };
         let mut open_lists = Vec::new();
@@ -166,7 +160,7 @@ impl Grants {
             edit.warnings
                 .push(format!("{name} may have more rights than you gave it, because {}", open_lists.join(", and ")));
         }
-        if !has_fixed_rights && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
+        if !name.starts_with(MONITOR) && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
             edit.warnings.push(format!(
                 "{name} has no rights; to grant some, create its key with --write, --read, --act or --admin"
             ));

@@ -17,9 +17,9 @@ use crate::flags::expected::Expected;
 use crate::flags::{Ids, Target, ids, number, rate, server_id, span};
 
 const EXAMPLES: &str = "Examples:
-  ordain load --config d/ordain.toml --test-ids --rate 20000 --duration 10s
-  ordain load --config d/ordain.toml --test-ids --rate 10000 --hist run.hlog --trace run.trace --report run.html
-  ordain load --config d/ordain.toml --test-ids --rate 10000 --target-p99 5ms --target-ordered 99.9%
+  ordain load --config d/ordain.toml --rate 20000 --duration 10s
+  ordain load --config d/ordain.toml --rate 10000 --hist run.hlog --trace run.trace --report run.html
+  ordain load --config d/ordain.toml --rate 10000 --target-p99 5ms --target-ordered 99.9%
   ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
   ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
@@ -132,8 +132,8 @@ pub struct Args {
     /// How many different participant ids to draw from [default: 1000, or the workload's]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=1_u32 << 24))]
     participant_space: Option<u32>,
-    /// Use the participant ids that are reserved for tests, from 4200000001 on, instead of ids from 1. The setting
-    /// load.test_ids does the same
+    /// Use the participant ids that are reserved for tests, from 4200000001 on, whatever the configuration says. They
+    /// are the default; to send to real participants from 1 on, pass `--set load.test_ids=false`
     #[arg(long)]
     pub(super) test_ids: bool,
     /// How participants are chosen: uniformly, or skewed so that the k-th participant has the weight 1 / k^S

@@ -55,8 +55,8 @@ pub(super) fn notes(
         notes.push("your service will really apply the calls of this load test, even calls that time out".to_owned());
     } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
-            "this load test uses up sequence numbers of participants {ids}. A real participant with one of those ids \
-             may stall, waiting for the test's transactions. Use --test-ids to avoid this"
+            "load.test_ids is false, so this load test sends to participants {ids}. A real participant with one of \
+             those ids will get the test's transactions"
         ));
     }
     let Rate::PerSecond(rate) = args.rate else {

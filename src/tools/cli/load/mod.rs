@@ -37,7 +37,8 @@ use ordain_engine::path::Path;
 use ordain_hist::about::{Load, Remark};
 use ordain_hist::events;
 use ordain_os::clock;
-use ordain_server::config::Config;
+use ordain_server::config::schema::Settings;
+use ordain_server::config::{Config, environment};
 use ordain_stats::read::Snapshot;
 use ordain_types::{Refusal, Span, Timestamp};
 use ordain_wire::auth::MONITOR;
@@ -73,7 +74,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (files, page) = files(args, description::of(args, workload, shape))?;
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
-    let test_ids = args.test_ids || config.as_ref().is_some_and(|config| config.settings().load.test_ids);
+    let settings = match &config {
+        Some(config) => config.settings().clone(),
+        None => Settings::overridden(&environment::overrides(&args.target.set))?,
+    };
+    let test_ids = args.test_ids || settings.load.test_ids;
     let targets = args.targets();
     let ids = match workload {
         Some(workload) => harm::Ids::of_workload(workload, &plan.cluster.name, shape.participant_space),

@@ -378,12 +378,11 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     if let Some(cause) = Cause::from_name(refusal) {
         return Some(match cause {
             Cause::Backlogged(_) | Cause::OrderBacklogged => {
-                "a participant has too many unacknowledged transactions; see `ordain participant list`, or use \
-                 --test-ids"
+                "a participant has too many unacknowledged transactions; see `ordain participant list`"
             }
             Cause::Forbidden => {
                 "this key may not write to these participants; give the key access in the servers' write.allowed \
-                 setting"
+                 setting. The ids for tests are 4200000001..4249999999"
             }
             Cause::DataTooLong => {
                 "the payloads are too large; raise write.data_max on all servers, lower --data-bytes, or use smaller \
