@@ -20,7 +20,7 @@
 //! | have them kept for each of its replicas | [`Registry::add_cursor`], [`Connector::subscribe_at`] |
 //! | end a wait from another thread or a signal handler | [`Interrupter`] |
 //! | give a transaction's result, or wait for it | [`Outcomes`], or [`AsyncOutcomes`] |
-//! | retry idempotently, also after a restart | [`RetryToken`] |
+//! | retry idempotently, also after a restart | [`Client::new_id`] |
 //! | forward a transaction's numbers (its *place*) to its participants | [`Place::forward`] |
 //! | apply transactions in order | [`Forward`], [`Participant`] |
 //! | read the order | [`Reader`] |
@@ -35,7 +35,7 @@
 //!
 //! # Guarantees
 //! Order numbers are dense from 1, and the same at every server. Each request gets one number, and so does each
-//! transaction whose attempts carry its [`RetryToken`]. A majority of the servers holds every answered request, so it
+//! transaction whose attempts carry its [`RetryId`]. A majority of the servers holds every answered request, so it
 //! survives crashes of a minority, and a clean stop of all. With the servers' journal on, that majority has it on disk,
 //! and it also survives a power cut of all. Clock errors can delay answers, but cannot change the order. New requests
 //! are answered while a majority of the servers run and have their state. `docs/internals/protocol.md` says why.
@@ -50,8 +50,9 @@ compile_error!("servers need Linux; for the client alone, depend on ordain with 
 pub use ordain_client::{
     Ask, AsyncClient, AsyncSubscription, Batch, Bookmark, BookmarkError, Choice, Client, Cluster, Connector,
     ConnectorError, CursorOptions, FetchError, GateError, Handle, OpenError, Options, OrderError, Participant, Place,
-    PlacePart, Position, Proof, Provisional, QueryError, Reader, Registry, RegistryError, Response, RetryToken,
-    RetryTokenError, SendError, Sent, SubmitError, Subscription, SubscriptionError, Transaction,
+    PlacePart, Position, Proof, Provisional, QueryError, Reader, Registry, RegistryError, Response, RetryId,
+    RetryIdError, RetryToken, RetryTokenError, SendError, SendId, Sent, SubmitError, Subscription, SubscriptionError,
+    Transaction,
 };
 #[doc(inline)]
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};

@@ -53,6 +53,12 @@ says_hello() {
 }
 
 # Prints the Nth program of a language in the manual of the latest release.
+# The release's examples acknowledge, so they need the changelog's step.
+released_says_hello() {
+  # shellcheck disable=SC2016 # The inner shell expands these.
+  says_hello sh -ec '"$ORDAIN" participant add 12; exec "$@"' - "$@"
+}
+
 released_program() {
   local language=$1 wanted=$2
   git show "$latest_release:docs/develop/languages.md" | nth_program "$language" "$wanted"

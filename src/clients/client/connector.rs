@@ -41,6 +41,7 @@ pub struct Connector {
     pub(super) instance: Instance,
     pub(super) warnings: Warnings,
     pub(super) is_in_order: bool,
+    pub(super) shares_cursors: bool,
     pub(super) reads_answer_runs: bool,
     pub(super) reads_long_data: bool,
     /// The cursor that subscriptions stay behind.
@@ -129,6 +130,7 @@ impl Connector {
             instance: Instance::NONE,
             warnings: Warnings::default(),
             is_in_order: false,
+            shares_cursors: false,
             reads_answer_runs: true,
             reads_long_data: true,
             standby: None,

@@ -313,7 +313,10 @@ impl From<SubscriptionError> for Error {
             SubscriptionError::OtherInstance { .. } | SubscriptionError::ForeignAck { .. } => Code::InstanceChanged,
             SubscriptionError::BeyondCut { .. } => Code::BeyondCut,
             SubscriptionError::RolledBack { .. } => Code::RolledBack,
-            SubscriptionError::Gone { .. } | SubscriptionError::NoCursor(_) => Code::Gone,
+            SubscriptionError::Gone { .. }
+            | SubscriptionError::NoCursor(_)
+            | SubscriptionError::CursorNameNeeded(_) => Code::Gone,
+            SubscriptionError::SharedCursor(_) => Code::Refused,
             SubscriptionError::PastTheEnd { .. } | SubscriptionError::NotDelivered { .. } => Code::PastTheEnd,
             SubscriptionError::Forbidden | SubscriptionError::MayNotAct | SubscriptionError::StandbyForbidden(_) => {
                 Code::Forbidden

@@ -52,8 +52,8 @@ pub use self::subscription::{
     AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,
 };
 pub use self::tx_host::{
-    AsyncClient, CallError, Client, OpenError, Options, OrderError, Place, PlacePart, Provisional, SendError, Sent,
-    WaitFor, split_results,
+    AsyncClient, CallError, Client, OpenError, Options, OrderError, Place, PlacePart, Provisional, RetryId,
+    RetryIdError, SendError, SendId, Sent, WaitFor, split_results,
 };
 pub use ordain_session::retry_token::{RetryToken, RetryTokenError};
 pub use ordain_session::sans_io::{Ask, Choice, Handle, Proof, SubmitError};

@@ -35,7 +35,7 @@ impl Warnings {
         match &self.handler {
             Some(handler) => (handler.0)(&text.to_string()),
             #[cfg(feature = "log")]
-            None if log::max_level() != log::LevelFilter::Off => log::warn!(target: "ordain", "{text}"),
+            None if log::log_enabled!(target: "ordain", log::Level::Warn) => log::warn!(target: "ordain", "{text}"),
             None => drop(std::io::stderr().write_all(format!("ordain: warning: {text}\n").as_bytes())),
         }
     }

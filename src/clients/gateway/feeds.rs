@@ -59,13 +59,18 @@ impl Standing {
 
     fn of(read: &Read) -> Self {
         let has_cursor = Self::uses_cursor(read);
-        Self { cursor: read.cursor, has_cursor, bookmark: read.after, behind: read.behind.clone() }
+        Self {
+            cursor: read.cursor,
+            has_cursor,
+            bookmark: read.after.unwrap_or(Bookmark::START),
+            behind: read.behind.clone(),
+        }
     }
 
     fn fit(&self, read: &Read) -> Fit {
         if self.cursor != read.cursor || self.has_cursor != Self::uses_cursor(read) {
             Fit::Unrelated
-        } else if self.bookmark == read.after && self.behind == read.behind {
+        } else if Some(self.bookmark) == read.after && self.behind == read.behind {
             Fit::Continues
         } else if self.has_cursor {
             Fit::Outdated
@@ -94,7 +99,8 @@ impl Feed {
     /// reader has left.
     fn into_refusal(mut self) -> Option<SubscriptionError> {
         let error = self.subscription.next_batch(1, NO_WAIT).err()?;
-        matches!(error, SubscriptionError::NoCursor(_) | SubscriptionError::MayNotAct).then_some(error)
+        let is_missing = matches!(error, SubscriptionError::NoCursor(_) | SubscriptionError::CursorNameNeeded(_));
+        (is_missing || matches!(error, SubscriptionError::MayNotAct)).then_some(error)
     }
 }
 
@@ -181,8 +187,8 @@ impl Feeds {
             self.idle.borrow_mut().remove(0);
         }
         let mut subscription = match &read.behind {
-            Some(standby) => self.connector.clone().behind(standby)?.subscribe_at(read.cursor, read.after)?,
-            None => self.connector.subscribe_at(read.cursor, read.after)?,
+            Some(standby) => self.connector.clone().behind(standby)?.subscribe_after(read.cursor, read.after)?,
+            None => self.connector.subscribe_after(read.cursor, read.after)?,
         };
         subscription.limit_window(SUBSCRIPTION_BYTES_MAX);
         Ok(Feed { subscription, standing: Standing::of(read), idle_since: LocalTime::NEVER })
@@ -281,7 +287,7 @@ mod tests {
 
     fn read(participant: u32, name: &str, after: Bookmark, ack: Option<Bookmark>) -> Read {
         let cursor = CursorId::new(Some(NodeId::new(participant)), name).unwrap();
-        Read { cursor, after, ack, limit: 1, wait: NO_WAIT, behind: None }
+        Read { cursor, after: Some(after), ack, limit: 1, wait: NO_WAIT, behind: None }
     }
 
     #[test]

@@ -145,7 +145,8 @@ impl Gateway {
             slots: Slots::default(),
             sender: Rc::clone(&sender),
             fresh_reader: settings.connector.fresh_reader(),
-            feeds: Feeds::new(settings.connector, settings.timeout),
+            // One reader's requests may go to any number of gateways, each with a subscription of its own.
+            feeds: Feeds::new(settings.connector.sharing_cursors(), settings.timeout),
             connections: Rc::clone(&connections),
             metrics: Metrics::default(),
         });

@@ -49,7 +49,7 @@ pub(crate) fn problem(problem: &Problem) -> Reply {
 /// A token has no line end, so that a program can put it into a header as it is.
 pub(crate) fn token(text: String) -> Reply {
     let mut reply = of(TEXT, text);
-    // A cache would hand out tokens that are too old for the servers.
+    // A cache would hand out one id twice, or tokens that are too old for the servers.
     reply.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     reply
 }

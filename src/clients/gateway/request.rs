@@ -5,8 +5,8 @@ use std::str::FromStr;
 use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
 use hyper::{HeaderMap, StatusCode};
 use ordain_client::error_codes::{Code, Error};
-use ordain_client::{Bookmark, FreshWait, Position, RetryToken, WaitFor};
-use ordain_types::{NodeId, PARTICIPANTS_MAX, Span, TxId};
+use ordain_client::{Bookmark, FreshWait, Position, RetryId, RetryToken, WaitFor};
+use ordain_types::{NodeId, PARTICIPANTS_MAX, Span, TxId, hex};
 use ordain_wire::data::cursor::CursorId;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -60,14 +60,13 @@ impl Transaction {
                 ));
             }
         };
-        let tx = seal.tx_id(&idempotency_key(headers)?);
-        let token = retry_token(headers, seal)?;
+        let (tx, token) = id_and_token(headers, seal)?;
         // A late repeat without a token can get a second place. Only a service that is called alone copes with that.
         let needs_token = kind == Kind::Send || participants.len() > 1;
         if needs_token && token.is_none() {
             return Err(Problem::invalid(format_args!(
-                "the header {TOKEN_HEADER} is missing; get a token from /v1/retry-token before the first attempt, and \
-                 send the same value with every retry"
+                "a retry of this request would not be safe; get the {KEY_HEADER} from /v1/new-id before the first \
+                 attempt. With a key of your own, the header {TOKEN_HEADER} is missing; get it from /v1/retry-token"
             )));
         }
         Ok(Self { tx, token, participants, data, wait_for })
@@ -139,10 +138,27 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Pro
     text.map(Some).ok_or_else(|| Problem::invalid(format_args!("the header {name} may contain only printable ASCII")))
 }
 
+/// The transaction's id, and its retry token: the one in an id from `/v1/new-id`, or else the one in its own header.
+fn id_and_token(headers: &HeaderMap, seal: &Seal) -> Result<(TxId, Option<RetryToken>), Problem> {
+    let key = idempotency_key(headers)?;
+    // An id that was damaged must not pass for a key of the program's own, which would name another transaction.
+    let is_id = key.strip_prefix(RetryId::PREFIX).and_then(|rest| hex::array::<16>(rest.get(..32)?)).is_some();
+    if !is_id {
+        return Ok((seal.tx_id(&key), retry_token(headers, seal)?));
+    }
+    let id: RetryId = key.parse().map_err(|error| Problem::invalid(format_args!("{KEY_HEADER}: {error}")))?;
+    if headers.contains_key(TOKEN_HEADER) {
+        return Err(Problem::invalid(format_args!(
+            "an id from /v1/new-id contains its retry token; omit the header {TOKEN_HEADER}"
+        )));
+    }
+    Ok((id.tx(), Some(id.token())))
+}
+
 fn idempotency_key(headers: &HeaderMap) -> Result<String, Problem> {
     let Some(text) = header(headers, KEY_HEADER)? else {
         return Err(Problem::invalid(format_args!(
-            "the header {KEY_HEADER} is missing; give each transaction a unique key, such as a random UUID, and send \
+            "the header {KEY_HEADER} is missing; get one for each transaction from /v1/new-id, and send \
              the same value with every retry"
         )));
     };
@@ -185,7 +201,8 @@ fn retry_token(headers: &HeaderMap, seal: &Seal) -> Result<Option<RetryToken>, P
 pub(crate) struct Read {
     /// It also names the participant.
     pub(crate) cursor: CursorId,
-    pub(crate) after: Bookmark,
+    /// `None` stands for the cursor's position.
+    pub(crate) after: Option<Bookmark>,
     pub(crate) ack: Option<Bookmark>,
     pub(crate) limit: usize,
     pub(crate) wait: Span,
@@ -220,9 +237,9 @@ impl Read {
         };
         let cursor = CursorId::new(participant, &body.cursor.unwrap_or_default());
         let cursor = cursor.map_err(|error| Problem::invalid(format_args!("`cursor`: {error}")))?;
-        let after = bookmark("after", &body.after.unwrap_or_default())?;
+        let after = body.after.map(|text| bookmark("after", &text)).transpose()?;
         let ack = body.ack.map(|text| bookmark("ack", &text)).transpose()?;
-        if ack.is_some_and(|ack| ack.position().seq > after.position().seq) {
+        if ack.is_some_and(|ack| ack.position().seq > after.unwrap_or(Bookmark::START).position().seq) {
             // The code is that of the libraries, but the status must not suggest that the cluster has lost anything.
             let detail = "the bookmark in `ack` is later than the one in `after`; set both `after` and `ack` to the \
                 last bookmark that you have committed";
@@ -242,14 +259,15 @@ impl Read {
 
     /// The acknowledgement that a subscription at `after` can make.
     pub(crate) fn usable_ack(&self) -> Option<Bookmark> {
-        self.ack.filter(|ack| ack.position().instance == self.after.position().instance)
+        let after = self.after?;
+        self.ack.filter(|ack| ack.position().instance == after.position().instance)
     }
 
     /// A read that makes any other acknowledgement. One that lags behind `after` may be from before a restore, or of
     /// another order. The servers can tell only a subscription that begins there.
     pub(crate) fn for_other_ack(&self) -> Option<Self> {
         let ack = self.ack.filter(|ack| self.usable_ack().is_none() && ack.position().seq.get() > 0)?;
-        Some(Self { cursor: self.cursor, after: ack, ack: Some(ack), limit: 1, wait: Span::new(0), behind: None })
+        Some(Self { cursor: self.cursor, after: Some(ack), ack: Some(ack), limit: 1, wait: Span::new(0), behind: None })
     }
 }
 
@@ -388,7 +406,8 @@ mod tests {
     #[test]
     fn a_read_has_defaults_and_names_what_is_wrong() {
         let read = Read::parse(br#"{"participant": "all", "after": "", "cursor": null}"#).unwrap();
-        assert_eq!((read.cursor, read.after, read.ack), (CursorId::unnamed(None), Bookmark::START, None));
+        assert_eq!((read.cursor, read.after, read.ack), (CursorId::unnamed(None), Some(Bookmark::START), None));
+        assert_eq!(Read::parse(br#"{"participant": 7}"#).unwrap().after, None);
         assert_eq!((read.limit, read.wait), (READ_MAX, WAIT_MAX));
         let read = Read::parse("\u{feff}{\"participant\": 7, \"limit\": 1e2, \"wait_ms\": 1500.0}".as_bytes()).unwrap();
         assert_eq!((read.limit, read.wait), (100, Span::millis(1_500)));

@@ -37,6 +37,7 @@ const DISCARD_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
+    NewId,
     RetryToken,
     Order(Kind),
     Read,
@@ -56,7 +57,8 @@ struct Route {
     action: Action,
 }
 
-const ROUTES: [Route; 9] = [
+const ROUTES: [Route; 10] = [
+    Route { method: "GET", path: "/v1/new-id", name: "new_id", action: Action::NewId },
     Route { method: "POST", path: "/v1/send", name: "send", action: Action::Order(Kind::Send) },
     Route { method: "POST", path: "/v1/call", name: "call", action: Action::Order(Kind::Call) },
     Route { method: "POST", path: "/v1/read", name: "read", action: Action::Read },
@@ -140,6 +142,10 @@ impl Routes {
                 parameters(query, [])?;
                 let request = Fresh::parse(&body?, &self.seal)?;
                 self.fresh(&request).await
+            }
+            Action::NewId => {
+                parameters(query, [])?;
+                Ok(reply::token(ordain_client::RetryId::random(self.sender.retry_token().await?).to_string()))
             }
             Action::RetryToken => {
                 parameters(query, [])?;

@@ -9,9 +9,10 @@
 //! bring (`rules`). That entry drops the ids without a record.
 //! **Not here**: when a server writes the number (`requests`).
 
-use ordain_types::{OrderNo, Timestamp, TxId};
+use ordain_types::{OrderNo, Participants, Principal, Timestamp, TxId};
 use ordain_wire::frame::Since;
 
+use super::records::Record;
 use super::state::Ledger;
 
 impl Ledger {
@@ -57,12 +58,12 @@ impl Ledger {
         self.records.find(tx)
     }
 
-    /// Whether this very transaction may have a place. Whoever knows only its id learns nothing from that, as long as
-    /// its record is retained.
+    /// Whether this very transaction of this sender may have a place. The result never depends on another sender's
+    /// data (R-SENDER).
     #[must_use]
-    pub fn may_have(&self, tx: TxId, participants: ordain_types::Participants<'_>, data: &[u8]) -> bool {
-        let matches = |order| self.records.record(order).is_none_or(|record| record.matches(tx, participants, data));
-        self.records.find(tx).is_some_and(matches)
+    pub fn may_have(&self, sender: Principal, tx: TxId, participants: Participants<'_>, data: &[u8]) -> bool {
+        let is_same = |record: Record<'_>| !record.is_of_other_than(sender) && record.matches(tx, participants, data);
+        self.records.find(tx).is_some_and(|order| self.records.record(order).is_none_or(is_same))
     }
 
     /// Whether the ledger can tell that a transaction has no place after this number.

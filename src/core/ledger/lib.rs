@@ -80,6 +80,7 @@ mod tx_index;
 
 pub use data::archived::Filling;
 pub use data::commands::{Command, InArchive};
+pub use data::cursors::CURSOR_SLOTS;
 pub use data::encoded::Encoded;
 pub use data::limits::DataLimits;
 pub use data::votes::Waiting;

@@ -665,6 +665,12 @@ impl<'a> Record<'a> {
         self.records.data.get(self.row.data).map(|(sender, _)| sender)
     }
 
+    /// Whether it names a sender, and that is not `principal`.
+    #[must_use]
+    pub fn is_of_other_than(&self, principal: Principal) -> bool {
+        self.sender().is_some_and(|sender| sender != principal)
+    }
+
     /// The whole transaction, as readers get it.
     ///
     /// # Panics

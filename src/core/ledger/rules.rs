@@ -16,6 +16,7 @@
 //! | [`Rules::drops_voters`] | a vote cursor is dropped without its replica |
 //! | [`Rules::checks_turns`] | a request that is out of turn gets a number |
 //! | [`Rules::has_long_data`] | `retain_data` has a lower minimum, so records are evicted sooner |
+//! | [`Rules::keeps_senders_apart`] | any principal that repeats a transaction gets its number |
 //!
 //! Three more old rules need no switch, because each stored frame shows whether it was written under them:
 //!
@@ -72,6 +73,12 @@ impl Rules {
     #[inline(always)]
     pub(crate) const fn has_long_data(self) -> bool {
         self.required.has(Features::LONG_DATA)
+    }
+
+    /// Whether only its own sender can repeat a transaction that has data (R-SENDER).
+    #[inline(always)]
+    pub(crate) const fn keeps_senders_apart(self) -> bool {
+        self.required.has(Features::LATEST)
     }
 }
 

@@ -539,7 +539,9 @@ impl Ledger {
             // Only the id is remembered, and an answer needs the record.
             return DetailedOutcome::Refused(Refusal::WindowExceeded.into());
         };
-        if !record.matches(entry.tx, entry.participants, data) {
+        // R-SENDER: another principal is refused whatever it sends, or it could test its guesses of the data.
+        let is_foreign = record.is_of_other_than(entry.principal) && self.data.rules.keeps_senders_apart();
+        if is_foreign || !record.matches(entry.tx, entry.participants, data) {
             return DetailedOutcome::Refused(Refusal::TxDiffers.into());
         }
         self.counters.txs_repeated += 1;

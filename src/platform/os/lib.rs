@@ -2,6 +2,7 @@
 //!
 //! - [`clock`] is the only reader of the system's clocks.
 //! - [`text`] reads the files that users save; `durable` writes a file atomically.
+//! - [`fork`] tells a process from its children.
 //! - [`net`] creates UDP sockets; `route` sets a datagram's source address, and whether it may be fragmented.
 //! - [`poll`] waits for descriptors without io_uring; [`resolver`] resolves host names.
 //! - `sandbox` notes what the host refuses, and a server does without; `simulated` replaces the kernel in the
@@ -11,6 +12,7 @@
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod durable;
+pub mod fork;
 pub mod net;
 pub mod poll;
 pub mod resolver;

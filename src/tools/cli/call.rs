@@ -68,7 +68,7 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
     let (connector, _) = request.target.connector()?;
     let connected = connector.connect(options);
     let mut client = connected.map_err(|error| explained(error.into(), request, tx, None))?;
-    let token = match request.retry_token {
+    let token = match request.token() {
         Some(token) => token,
         None => client.retry_token()?,
     };

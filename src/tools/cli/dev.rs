@@ -213,9 +213,8 @@ fn curl_commands(ready: &Ready) -> String {
     let secret_file = in_quotes(&ready.secret_file);
     format!(
         r#"auth="Authorization: Bearer $(cat {secret_file})"
-token=$(curl -sS -H "$auth" {url}/v1/retry-token)
-curl -sS -H "$auth" '{url}/v1/send?participants=7' --data-binary hello \
-  -H 'Idempotency-Key: hello-1' -H "Ordain-Retry-Token: $token"
+id=$(curl -sS -H "$auth" {url}/v1/new-id)
+curl -sS -H "$auth" -H "Idempotency-Key: $id" '{url}/v1/send?participants=7' --data-binary hello
 curl -sS -H "$auth" {url}/v1/read --data '{{"participant": 7}}'
 "#
     )

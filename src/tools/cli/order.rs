@@ -21,8 +21,9 @@ use ordain_types::{Cause, DATA_MAX, Instance, LONG_DATA_MAX, NodeId, PARTICIPANT
 
 use crate::error::{Error, Status};
 use crate::flags::expected::Expected;
-use crate::flags::{Ids, Target, confirm_wait, ids, instance, number, span, tx_id};
+use crate::flags::{Ids, Target, confirm_wait, id_and_token, ids, instance, number, span};
 use crate::out;
+use crate::signals::Interrupt;
 
 const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001,4200000002
@@ -72,14 +73,15 @@ pub(crate) struct Request {
     pub(crate) target: Target,
     #[command(flatten)]
     pub(crate) expected: Expected,
-    /// The transaction's id, as 32 hexadecimal digits or a UUID [default: a random id]
-    #[arg(long, value_name = "HEX32", value_parser = tx_id)]
-    pub(crate) tx: Option<TxId>,
+    /// The transaction's id: one that a program got from `new_id`, or 32 hexadecimal digits, or a UUID
+    /// [default: a random id]
+    #[arg(long, value_name = "ID", value_parser = id_and_token)]
+    tx: Option<(TxId, Option<RetryToken>)>,
     /// Prevent a retry from creating a duplicate transaction. Use the token that the first attempt printed. If you have
     /// lost the token, pass INSTANCE-NUMBER, where INSTANCE is the cluster's instance id and NUMBER is any order number
     /// assigned before the first attempt
     #[arg(long, value_name = "TOKEN", requires = "tx")]
-    pub(crate) retry_token: Option<RetryToken>,
+    retry_token: Option<RetryToken>,
     /// The ids of up to 64 participants, such as 1,2,3 or 1-3. Ids range from 0 to 4294967295, but 4200000001 and above
     /// are reserved for tests
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
@@ -100,15 +102,23 @@ impl Request {
     /// The transaction's id, participants and data.
     pub(crate) fn transaction(&self) -> Result<(TxId, Vec<NodeId>, Vec<u8>), Error> {
         let random = || TxId::new(((u128::from(seed()) << 64) | u128::from(seed())).to_be_bytes());
-        let tx = self.tx.unwrap_or_else(random);
+        if matches!(self.tx, Some((_, Some(_)))) && self.retry_token.is_some() {
+            return Err(Error::usage("--tx: an id from `new_id` contains its retry token; leave out --retry-token"));
+        }
+        let tx = self.tx.map_or_else(random, |(tx, _)| tx);
         let participants = participants(&Ids::all(&self.participants))?;
         let data = data(self)?;
         Ok((tx, participants, data))
     }
 
+    /// The token of the first attempt, if one was given.
+    pub(crate) fn token(&self) -> Option<RetryToken> {
+        self.retry_token.or(self.tx?.1)
+    }
+
     /// The instance that the cluster must run.
     pub(crate) fn instance(&self) -> Instance {
-        self.expected.instance.or(self.retry_token.map(RetryToken::instance)).unwrap_or(Instance::NONE)
+        self.expected.instance.or(self.token().map(RetryToken::instance)).unwrap_or(Instance::NONE)
     }
 }
 
@@ -198,8 +208,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     };
     let failed = |error| explained(error, request, tx, Some(token));
+    // Nothing is sent before the first poll. From then on, the user needs the id and the token to retry safely.
+    let interrupt = Interrupt::catch()?;
     let done = 'polling: loop {
-        client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
+        if interrupt.is_set() {
+            drop(client.drain(Span::default()));
+            let text = "interrupted, but the transaction may still be ordered. To retry without ordering it twice, run";
+            return Err(Error::unreachable(with_retry(text, request, tx, token)));
+        }
+        client.poll(Span::millis(100)).map_err(|cause| failed(cause.into()))?;
         while let Some(sent) = client.next_sent() {
             if sent.is_last() {
                 break 'polling sent;
@@ -232,7 +249,7 @@ fn connect_and_send(
     data: &[u8],
 ) -> Result<(Client, RetryToken), Error> {
     let mut client = connector.connect(options).map_err(|error| explained(error.into(), request, ask.tx, None))?;
-    let token = match request.retry_token {
+    let token = match request.token() {
         Some(token) => token,
         None => client.retry_token()?,
     };
@@ -335,7 +352,7 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
     if let Some(given) = args.expected.instance.filter(|given| *given != running) {
         return Some(instance::differs(given, running));
     }
-    let token = args.retry_token?;
+    let token = args.token()?;
     Some(Error::no(format!(
         "--retry-token belongs to instance {}, but the cluster runs instance {running}. Either the token is wrong, \
          or the cluster was restored or reset after the token was issued. Check whether the participants received the \
@@ -346,7 +363,7 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
 
 /// An error's text, and the command that repeats the transaction safely.
 pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
-    if args.tx.is_some() && args.retry_token.is_none() {
+    if args.tx.is_some() && args.token().is_none() {
         out::note(
             "ordain: if this was not your first attempt with this --tx, use the first attempt's --retry-token in the \
              command below. With the token shown below, the servers may miss an earlier attempt and order the \
@@ -367,7 +384,7 @@ pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: R
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.
 fn retry_command(typed: impl Iterator<Item = OsString>, args: &Request, tx: TxId, token: RetryToken) -> String {
     let mut words: Vec<String> = typed.map(|word| out::quoted(&word)).collect();
-    if args.retry_token.is_none() {
+    if args.token().is_none() {
         words.push(format!("--retry-token {token}"));
     }
     if args.tx.is_none() {

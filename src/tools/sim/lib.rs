@@ -267,6 +267,11 @@
 //! | S363 | a sender that keeps its order has many expired retries, and its path drops long datagrams | R-RESUME | `scenarios` |
 //! | S364 | the only server with an archive restarts, long after the others have joined | R-GONE | `scenarios` |
 //! | S365 | a known fault: after one silence, a client that mixes old and new transactions waits a timeout for each old one | R-LANDMARK | `scenarios` |
+//! | S366 | a program without a bookmark runs again and again, while datagrams are lost | R-FROM-CURSOR | `scenarios` |
+//! | S367 | a subscription without a position begins at a server that has missed an acknowledgement | R-FROM-CURSOR | `scenarios` |
+//! | S368 | subscribers acknowledge on, or begin at, cursors that do not exist | R-RELEASE | `scenarios` |
+//! | S369 | two subscribers share a cursor, and keep in step at different servers | R-SOLE | `scenarios` |
+//! | S370 | a subscriber has predecessors, and a rival that comes and goes | R-SOLE | `scenarios` |
 
 use std::fmt;
 

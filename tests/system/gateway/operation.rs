@@ -149,12 +149,12 @@ fn the_curl_commands_of_two_dev_clusters_work_when_pasted() {
         let shown = wait_for("the commands", || fs::read_to_string(log).ok().filter(|it| it.contains("ordain status")));
         let (_, section) = shown.split_once("--- HTTP").unwrap();
         let commands = section.split_once('\n').unwrap().1.split_once("\n--- ").unwrap().0;
-        // Pasting them again repeats the request, and so orders nothing more.
-        for _ in 0..2 {
+        // Pasting them again gets a new id.
+        for order in 1..=2 {
             let pasted = Command::new("sh").args(["-ec", commands]).env("no_proxy", "127.0.0.1").output().unwrap();
             let lines: Vec<Value> = text(&pasted.stdout).lines().map(|it| serde_json::from_str(it).unwrap()).collect();
             assert!(pasted.status.success() && lines.len() == 2, "{commands}\n{pasted:?}");
-            assert_eq!(lines[0]["order"], 1, "{lines:?}");
+            assert_eq!(lines[0]["order"], order, "{lines:?}");
             assert_eq!(lines[1]["transactions"][0]["data"], "aGVsbG8=", "{lines:?}");
         }
         assert!(shown.lines().nth_back(2).unwrap().starts_with("export ORDAIN_SERVERS="), "{shown}");

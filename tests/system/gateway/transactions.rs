@@ -10,7 +10,7 @@ use serde_json::json;
 use super::harness::{Gateway, PATIENT, Request, SECRET, run, start_cluster};
 use crate::support::data::data_of;
 use crate::support::replica::{self, Account, Disk, ONE, TWO, deposit, lacks_table, pass_retention};
-use crate::support::{Cluster, wait_for};
+use crate::support::{Cluster, STEADY, wait_for};
 
 #[test]
 fn a_send_gets_one_place_and_is_read_back_with_the_same_fields() {
@@ -36,6 +36,23 @@ fn a_send_gets_one_place_and_is_read_back_with_the_same_fields() {
 
     gateway.insist(&send.with_body("other data")).expect(422, "tx_differs");
     assert_eq!(gateway.insist(&Request::send("7", "next", &token)).order(), 2, "a token serves many requests");
+}
+
+#[test]
+fn a_new_id_is_all_that_a_late_retry_needs() {
+    let cluster = Cluster::start_with(1, &[STEADY, "ledger.retain_entries=1000", "ledger.retain_parts=2000"]);
+    let gateway = Gateway::start(&cluster);
+    let answer = gateway.insist(&Request::get("/v1/new-id"));
+    assert_eq!(answer.header("cache-control"), Some("no-store"));
+    let id = answer.text();
+    let send = |id: &str| Request::send("7", id, "").without("Ordain-Retry-Token").with_body("pay");
+    assert_eq!(gateway.insist(&send(&id)).order(), 1);
+    pass_retention(&cluster);
+    assert_eq!(Gateway::start(&cluster).insist(&send(&id)).order(), 1);
+
+    gateway.insist(&send(&id[..64])).expect(400, "invalid_argument");
+    gateway.insist(&send(&id).with_token(&gateway.token())).expect(400, "invalid_argument");
+    assert!(gateway.insist(&send(&gateway.insist(&Request::get("/v1/new-id")).text())).order() > 1);
 }
 
 #[test]

@@ -13,4 +13,5 @@ mod other_cluster;
 mod peer_replay;
 mod quota;
 mod rights;
+mod senders;
 mod votes;

@@ -23,6 +23,7 @@ use crate::messages::{QuerySlot, Trust};
 use crate::order::Out;
 use crate::order::archive::Archive;
 use crate::order::queries::Readers;
+use crate::order::queries::claims::Claims;
 use crate::order::readiness::Readiness;
 use crate::rights::Right;
 use crate::rights::denials::Why;
@@ -64,6 +65,10 @@ impl Pending {
         self.is_of_subscriber && matches!(self.message.action, Action::Change(Change::Ack { seq }) if seq.get() == 0)
     }
 
+    fn is_claim(&self) -> bool {
+        self.is_subscriber_poll() && self.message.id == Backlog::CLAIM_ID
+    }
+
     fn is_of_same_client(&self, other: &Self) -> bool {
         let own = &self.waiter.reply;
         let other = &other.waiter.reply;
@@ -81,16 +86,17 @@ struct Read {
     is_answered: bool,
 }
 
-/// The latest read of each client.
+/// The latest read of each client, and the latest claim of each cursor.
 #[derive(Debug)]
 pub(super) struct WaitingReads {
     reads: Vec<Read>,
     refused: u64,
+    claims: Claims,
 }
 
 impl WaitingReads {
     pub(super) fn new() -> Self {
-        Self { reads: Vec::with_capacity(WAITING_MAX), refused: 0 }
+        Self { reads: Vec::with_capacity(WAITING_MAX), refused: 0, claims: Claims::new() }
     }
 
     #[inline]
@@ -158,6 +164,7 @@ impl WaitingReads {
             may_have_appended = true;
             match Self::why_not_backlog(replica, readiness, now, &pending) {
                 Some(reason) => Self::refuse_backlog(replica, out, pending.waiter, reason),
+                None if pending.is_claim() => self.answer_claim(replica, out, &pending),
                 None if Self::needs_barrier(replica, &pending) => self.begin_read(replica, out, now, pending),
                 None => Self::answer_backlog(replica, out, archive, now, &pending),
             }
@@ -182,7 +189,7 @@ impl WaitingReads {
     }
 
     /// Whether the reply must wait for a barrier, as that to a show or a list does. So does the reply to an
-    /// acknowledgement whose named cursor is missing here, since a subscriber takes that for a fact.
+    /// acknowledgement whose cursor is missing here, since a subscriber takes that for a fact.
     fn needs_barrier(replica: &Replica<Waiter>, pending: &Pending) -> bool {
         if pending.is_subscriber_poll() {
             return false;
@@ -190,11 +197,25 @@ impl WaitingReads {
         let message = &pending.message;
         match message.action {
             Action::Change(Change::Ack { .. }) => {
-                message.cursor.is_some_and(|id| replica.ledger().backlog(id).is_none())
+                (pending.is_of_subscriber || message.cursor.is_some())
+                    && replica.ledger().backlog(message.subject()).is_none()
             }
             Action::Change(_) | Action::EnableVotes => false,
             _ => true,
         }
+    }
+
+    /// R-SOLE. A claim takes the right to acknowledge, or a mere reader could interrupt the cursor's owner.
+    fn answer_claim(&mut self, replica: &Replica<Waiter>, out: &mut Out, pending: &Pending) {
+        let client = &pending.waiter.reply;
+        let cursor = pending.message.subject();
+        let may_act = out.guard.rights.to(Right::Act).names(client.principal, cursor.participant());
+        let declined = if may_act && client.trust == Trust::Proved {
+            self.claims.is_contested(replica.ledger(), cursor, client.session.nonce).then_some(Declined::Stale)
+        } else {
+            Some(Declined::Forbidden)
+        };
+        Self::send_backlogs(replica, out, pending, declined);
     }
 
     fn begin_read(&mut self, replica: &Replica<Waiter>, out: &mut Out, now: Now, pending: Pending) {

@@ -18,7 +18,9 @@ use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::transport::anti_replay::AntiReplay;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{Cause, Instance, LocalTime, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp};
+use ordain_types::{
+    Cause, Instance, LocalTime, NodeId, Principal, Refusal, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp,
+};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::answer_run::put_run;
 use ordain_wire::bytes::HEAD_LEN;
@@ -34,9 +36,11 @@ use super::timing::Timings;
 use super::uploads::Uploads;
 use super::wait_timing::Waits;
 use super::{OUT_MAX, Waiter, archive, egress, relay, spare_ledger};
+use crate::config::acl::Allowed;
 use crate::host::memory_check;
 use crate::limits::slots;
 use crate::messages::{Outgoing, REPLY_MAX};
+use crate::rights::Right;
 use crate::rights::guard::Guard;
 use crate::time::ClockView;
 use crate::time::sealer::Sealer;
@@ -212,6 +216,10 @@ impl Outbox<Waiter> for Out {
         self.queue_answers(waiter, answer, count, answer_slots);
     }
 
+    fn may_read(&self, principal: Principal, participant: NodeId) -> bool {
+        self.guard.rights.to(Right::Read).names(principal, participant)
+    }
+
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
         self.tap_output(|tap| tap.confirm(waiter.into(), key));
         let message = Confirmed { request: key.request };
@@ -352,9 +360,22 @@ struct RunPosition {
     part: u8,
 }
 
+/// R-SENDER: how much of a participant's history an answer may show. A history lists other senders' ids, so it takes
+/// the right to read. `readers` is `None` if there is nothing to withhold.
+#[inline(always)]
+fn depth_for(answer: &Answer<'_>, participant: NodeId, readers: Option<&Allowed>) -> u8 {
+    if readers.is_none_or(|readers| readers.names(answer.key.principal, participant)) { answer.depth } else { 0 }
+}
+
 /// Fills a slot with the answers to a run of `count` requests, from `next` on. Returns where the next slot goes on.
 #[inline(always)]
-fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, mut next: RunPosition, count: u32) -> RunPosition {
+fn put_answers(
+    slot: &mut Outgoing,
+    first: &Answer<'_>,
+    readers: Option<&Allowed>,
+    mut next: RunPosition,
+    count: u32,
+) -> RunPosition {
     let kind = if first.standing == Finality::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
     let instance = first.instance;
     let provisional = first.standing == Finality::Provisional;
@@ -372,7 +393,7 @@ fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, mut next: RunPosition, c
             #[inline(always)]
             |index| {
                 let part = record.part_at(index);
-                (part.id, part.seq, answer.history(part))
+                (part.id, part.seq, answer.history_of_depth(part, depth_for(first, part.id, readers)))
             },
         );
         next.part =
@@ -390,8 +411,8 @@ fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, mut next: RunPosition, c
 
 /// Fills a slot with one message for up to `count` certain answers, from `first` on. Returns how many it holds.
 #[inline(never)]
-fn put_answer_run(slot: &mut Outgoing, first: &Answer<'_>, count: u32) -> u32 {
-    let &Answer { key, order, instance, ledger, depth, .. } = first;
+fn put_answer_run(slot: &mut Outgoing, first: &Answer<'_>, readers: Option<&Allowed>, count: u32) -> u32 {
+    let &Answer { key, order, instance, ledger, .. } = first;
     let record_at = |steps: u32| ledger.record(first.later(steps).order).expect("it is no older than the run's first");
     let ts = record_at(0).ts();
     let answers = (0..count).map(
@@ -401,7 +422,7 @@ fn put_answer_run(slot: &mut Outgoing, first: &Answer<'_>, count: u32) -> u32 {
             debug_assert_eq!(record.ts(), ts.plus(Span::new(steps.into())), "the timestamps of a run are consecutive");
             record.parts().map(
                 #[inline(always)]
-                |part| (part.id, part.seq, ledger.history(part, depth.into())),
+                |part| (part.id, part.seq, ledger.history(part, depth_for(first, part.id, readers).into())),
             )
         },
     );
@@ -510,6 +531,8 @@ impl Out {
         // the message between any two.
         let is_run = count > 1 && answer.standing == Finality::Certain && answer_slots == 1;
         let shares_message = is_run && waiter.reply.extras.reads_answer_runs();
+        let readers = Some(self.guard.rights.to(Right::Read))
+            .filter(|readers| answer.depth > 0 && !readers.names(answer.key.principal, None));
         let mut next = RunPosition { answer: 0, part: 0 };
         while has_room && next.answer < count {
             let pushed = replies.push_with(
@@ -520,9 +543,9 @@ impl Out {
                     slot.grant = answer.grant;
                     slot.at = self.now;
                     if shares_message {
-                        next.answer += put_answer_run(slot, &answer.later(next.answer), count - next.answer);
+                        next.answer += put_answer_run(slot, &answer.later(next.answer), readers, count - next.answer);
                     } else {
-                        next = put_answers(slot, answer, next, count);
+                        next = put_answers(slot, answer, readers, next, count);
                     }
                 },
             );

@@ -439,6 +439,7 @@ impl<'a> Plan<'a> {
             + journal_buffer
             + queries::READERS_BYTES
             + order::relay::Relays::BYTES
+            + queries::claims::Claims::BYTES
             + order::uploads::Uploads::BYTES
             + self.egress().map_or(0, |_| order::egress::BYTES)
             + self.archive_buffers().map_or(0, |buffers| buffers.memory() + ordain_archive::Dir::MEMORY);

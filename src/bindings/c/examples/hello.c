@@ -8,16 +8,18 @@ int main(void) {
     ordain_client *client = NULL;
     ordain_subscription *feed = NULL;
     const ordain_batch *batch = NULL;
+    char id[ORDAIN_ID_SIZE];
+    ordain_position start = {0};
     ordain_error error;
-    int failed = ordain_connect(&config, &client, &error) || ordain_random_tx_id(&request.tx, &error) ||
-                 ordain_send(client, &request, NULL, &error) ||
-                 ordain_subscribe(&config, 12, NULL, &feed, &error) || /* NULL: from the start */
+    int failed = ordain_connect(&config, &client, &error) || ordain_new_id(client, id, &error) ||
+                 ordain_set_id(&request, id, &error) || ordain_send(client, &request, NULL, &error) ||
+                 ordain_subscribe(&config, 12, &start, &feed, &error) ||
                  ordain_next_batch(feed, 1000, 5000, &batch, &error);
     for (size_t i = 0; !failed && i < batch->count; i++) {
         const ordain_transaction *tx = &batch->transactions[i];
         printf("%llu: %.*s\n", (unsigned long long)tx->seq, (int)tx->data_len, (const char *)tx->data);
     }
-    if (failed || (failed = ordain_ack(feed, batch->position, &error))) fprintf(stderr, "%s\n", error.text);
+    if (failed) fprintf(stderr, "%s\n", error.text);
     ordain_subscription_close(feed);
     ordain_client_close(client);
     return failed;

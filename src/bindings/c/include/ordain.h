@@ -23,6 +23,7 @@ extern "C" {
 #define ORDAIN_DATA_MAX 1024
 #define ORDAIN_LONG_DATA_MAX 64000 /* with the flag ORDAIN_LONG_DATA */
 #define ORDAIN_HISTORY_MAX 16
+#define ORDAIN_ID_SIZE 128 /* an id from ordain_new_id, with its terminating zero */
 #define ORDAIN_BOOKMARK_SIZE 128 /* holds any bookmark, with its final zero */
 
 /* These numbers never change. Later releases may add some. */
@@ -141,7 +142,7 @@ typedef struct ordain_request {
     const void *data;
     size_t data_len;
     uint32_t history; /* how many predecessors the place lists for each participant */
-    const char *retry_token; /* from ordain_retry_token, before the first attempt */
+    const char *retry_token; /* set by ordain_set_id; with a `tx` of your own, from ordain_retry_token */
     uint64_t user; /* comes back in the result of ordain_submit */
 } ordain_request;
 
@@ -212,8 +213,15 @@ int ordain_resume(ordain_client *client, ordain_error *error);
 /* What to wait for before the next ordain_poll, once all results are collected. */
 int ordain_client_wait(ordain_client *client, ordain_wait *wait, ordain_error *error);
 
-/* Gets a token for transactions that have not been attempted yet. Saved with their ids, it makes a retry safe however
- * late it comes, also through another client. */
+/* Creates the id for a new transaction, as text. Store it with the transaction, and use it for every attempt. That
+ * makes a retry safe however late it comes, also through another client. */
+int ordain_new_id(ordain_client *client, char id[ORDAIN_ID_SIZE], ordain_error *error);
+
+/* Gives a request an id from ordain_new_id. It sets `tx` and `retry_token`, and `id` must outlive the request. */
+int ordain_set_id(ordain_request *request, const char *id, ordain_error *error);
+
+/* Gets a token for ids that you derive yourself, and have not attempted yet. Saved with those ids, it makes their
+ * retries as safe. */
 int ordain_retry_token(ordain_client *client, const char **token, ordain_error *error);
 
 /* Waits for all requests in flight. After `wait_ms`, or at an interrupt, it ends the rest as ORDAIN_TIMEOUT. `failed`
@@ -260,11 +268,12 @@ int ordain_transaction_bookmark(const ordain_batch *batch, size_t index, char bo
 /* The `sender` of the transactions that the principal with this name sends. */
 int ordain_principal(const char *name, uint64_t *sender, ordain_error *error);
 
-/* Subscribes to a participant's transactions after `position` (NULL: from the start). Does not wait for a server. */
+/* Subscribes to a participant's transactions after `position`. With NULL, it goes on after what was last acknowledged
+ * on the cursor, or from the start if the participant has no cursor. Does not wait for a server. */
 int ordain_subscribe(const ordain_config *config, uint32_t participant, const ordain_position *position,
                      ordain_subscription **subscription, ordain_error *error);
 
-/* The same after a bookmark (NULL or "": from the start). If `participant` is NULL, it follows the whole order. */
+/* The same after a bookmark ("": from the start; NULL: as above). A NULL `participant` means the whole order. */
 int ordain_subscribe_with(const ordain_config *config, const ordain_options *options, const uint32_t *participant,
                           const char *bookmark, ordain_subscription **subscription, ordain_error *error);
 
@@ -280,12 +289,13 @@ int ordain_next_batch(ordain_subscription *subscription, size_t most, uint32_t w
 /* Tell the servers that a registered participant's transactions up to there are durable. Call one after every batch,
  * also an empty one. They do not block, and leave the last batch valid. ordain_next_batch, ordain_is_acked and closing
  * repeat the acknowledgement until it is confirmed. One beyond what was delivered is ORDAIN_PAST_THE_END, and one of
- * another instance is ORDAIN_INSTANCE_CHANGED. */
+ * another instance is ORDAIN_INSTANCE_CHANGED. If the cursor does not exist, a later ordain_next_batch or
+ * ordain_is_acked gives ORDAIN_GONE, so call the latter before you close. If another process acknowledges on the same
+ * cursor, ordain_next_batch gives ORDAIN_REFUSED. */
 int ordain_acknowledge(ordain_subscription *subscription, const char *bookmark, ordain_error *error);
 int ordain_ack(ordain_subscription *subscription, ordain_position position, ordain_error *error);
 
-/* Whether the last acknowledgement is confirmed, or the participant is not registered. It waits at most `wait_ms` for
- * that, and leaves the last batch valid. */
+/* Whether the last acknowledgement is confirmed. It waits at most `wait_ms`, and leaves the last batch valid. */
 int ordain_is_acked(ordain_subscription *subscription, uint32_t wait_ms, bool *is_acked, ordain_error *error);
 
 /* What to wait for before the next ordain_next_batch. */

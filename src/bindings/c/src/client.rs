@@ -4,7 +4,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::WaitFor;
-use ordain_binding::ordain::{Client, DATA_MAX, PARTICIPANTS_MAX, Place, SendError, Sent, Span, Ticket, TxId};
+use ordain_binding::ordain::{Client, DATA_MAX, PARTICIPANTS_MAX, Place, RetryId, SendError, Sent, Span, Ticket, TxId};
 use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::config::{COptions, Config, Settings, read_settings};
@@ -360,6 +360,36 @@ pub extern "C" fn ordain_client_wait(client: Option<&CClient>, wait: Out<'_, Wai
         let wait = required(wait, "wait")?;
         let client = required(client, "client")?;
         wait.write(client.with(|client, _| Ok(Wait::of(client, client.sleep_max())))?);
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn ordain_new_id(
+    client: Option<&CClient>,
+    id: Out<'_, [u8; RetryId::LEN_MAX + 1]>,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let id = required(id, "id")?.write([0; _]);
+        let text = required(client, "client")?.waiting(|client, _| Ok(client.new_id()?))?.to_string();
+        id[..text.len()].copy_from_slice(text.as_bytes());
+        Ok(())
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ordain_set_id(
+    request: Option<&mut CRequest>,
+    id: *const c_char,
+    error: Out<'_, CError>,
+) -> c_int {
+    report(error, || {
+        let request = required(request, "request")?;
+        // SAFETY: the caller's promise.
+        let parsed: RetryId = unsafe { crate::text(id, "id") }?.parse().map_err(Error::argument)?;
+        request.tx = parsed.tx().bytes();
+        request.retry_token = id;
         Ok(())
     })
 }

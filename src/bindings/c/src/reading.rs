@@ -157,9 +157,10 @@ pub unsafe extern "C" fn ordain_subscribe(
     subscription: Out<'_, Option<Box<CSubscription>>>,
     error: Out<'_, CError>,
 ) -> c_int {
-    let after = to_text(Position::from(position.copied().unwrap_or_default()).into());
+    let text = position.map(|position| to_text(Position::from(*position).into()));
+    let after = text.as_ref().map_or(null(), |text| text.as_ptr().cast());
     // SAFETY: the caller's promise.
-    unsafe { ordain_subscribe_with(config, null(), Some(&participant), after.as_ptr().cast(), subscription, error) }
+    unsafe { ordain_subscribe_with(config, null(), Some(&participant), after, subscription, error) }
 }
 
 #[unsafe(no_mangle)]
@@ -188,8 +189,8 @@ pub unsafe extern "C" fn ordain_subscribe_at(
     report(error, || {
         let subscription = required(subscription, "subscription")?.write(None);
         // SAFETY: the caller's promise.
-        let bookmark = if bookmark.is_null() { "" } else { unsafe { text(bookmark, "bookmark") }? };
-        let after: Bookmark = bookmark.parse()?;
+        let bookmark = if bookmark.is_null() { None } else { Some(unsafe { text(bookmark, "bookmark") }?) };
+        let after = bookmark.map(str::parse::<Bookmark>).transpose()?;
         // SAFETY: the caller's promise.
         let id = unsafe { cursor(participant, name) }?;
         // SAFETY: the caller's promise.
@@ -197,7 +198,7 @@ pub unsafe extern "C" fn ordain_subscribe_at(
         // Two processes that went on from one position would both apply what follows.
         settings.reopens_after_fork = false;
         let open = move |settings: &Settings| {
-            let mut feed = settings.connector.subscribe_at(id, after)?;
+            let mut feed = settings.connector.subscribe_after(id, after)?;
             feed.set_silence_limit(settings.silence_limit);
             Ok(feed)
         };

@@ -1,7 +1,7 @@
 //! Turns the plain values of other languages into the client's types, and says what is wrong with them.
 use ordain::{
     Ask, Batch, Client, Connector, CursorId, CursorOptions, HISTORY_MAX, Lookup, NodeId, Options, PARTICIPANTS_MAX,
-    ParticipantSeq, Place, Reader, RetryToken, SendError, Span, TxId,
+    ParticipantSeq, Place, Reader, RetryId, RetryToken, SendError, Span, TxId,
 };
 use ordain_client::WaitFor;
 
@@ -50,7 +50,7 @@ pub struct Request<'a> {
     pub data: &'a [u8],
     /// How many predecessors the place lists for each participant, 0 to 16.
     pub history: u32,
-    /// The text of a token from before its first attempt.
+    /// The text of a token from before its first attempt, or of the whole [`RetryId`] that `tx` is from.
     pub retry_token: Option<&'a str>,
     /// What ends it.
     pub wait_for: WaitFor,
@@ -116,8 +116,19 @@ impl Request<'_> {
                 self.history
             )));
         };
-        let token = self.retry_token.map(str::parse).transpose().map_err(Error::argument)?;
+        let token = self.retry_token.map(|text| self.token_in(text)).transpose()?;
         Ok(call(&Ask { tx: self.tx, participants, depth, user }, token)?)
+    }
+
+    fn token_in(&self, text: &str) -> Result<RetryToken> {
+        if !text.trim_start().starts_with(RetryId::PREFIX) {
+            return text.parse().map_err(Error::argument);
+        }
+        let id: RetryId = text.parse().map_err(Error::argument)?;
+        if id.tx() != self.tx {
+            return Err(Error::argument("an id from `new_id` was given as the retry token of another transaction"));
+        }
+        Ok(id.token())
     }
 }
 

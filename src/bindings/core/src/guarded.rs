@@ -1,6 +1,8 @@
 //! The guard around every object of a binding: it turns a panic, use after close and use after fork into errors.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+pub(crate) use ordain_os::fork::Owner;
+
 use crate::error::{Code, Error, Result};
 
 /// Runs `call`, and turns a panic into an error. Whatever was in flight may have a place.
@@ -37,7 +39,7 @@ impl<T> Guarded<T> {
     /// # Errors
     /// That of `open`, or [`Code::Internal`].
     pub fn open(open: impl FnOnce() -> Result<T>) -> Result<Self> {
-        catch(|| Ok(Self { inner: Some(open()?), owner: Owner::new(), is_broken: false }))
+        catch(|| Ok(Self { inner: Some(open()?), owner: Owner::claim(), is_broken: false }))
     }
 
     /// Calls the object.
@@ -62,7 +64,7 @@ impl<T> Guarded<T> {
 
     #[cold]
     fn why_not(&self) -> Error {
-        if let Err(forked) = self.owner.check_not_forked() {
+        if let Err(forked) = check_not_forked(&self.owner) {
             forked
         } else if self.inner.is_none() {
             Error::closed()
@@ -90,72 +92,10 @@ impl<T> Drop for Guarded<T> {
     }
 }
 
-/// Tells the process that made it from its children.
-#[derive(Debug)]
-pub(crate) struct Owner {
-    pid: u32,
-    /// A page that the kernel wipes in a child. It saves a system call in every call, and also tells a descendant that
-    /// has got the same process id.
-    page: Option<std::ptr::NonNull<u8>>,
-}
-
-// SAFETY: the page is this value's alone, and is only read after it was made.
-unsafe impl Send for Owner {}
-// SAFETY: as above.
-unsafe impl Sync for Owner {}
-
-impl Owner {
-    pub(crate) fn check_not_forked(&self) -> Result<()> {
-        let text = "this object belongs to the parent process; open a new one after fork";
-        if self.is_me() { Ok(()) } else { Err(Error::new(Code::Forked, text)) }
-    }
-
-    pub(crate) fn new() -> Self {
-        Self { pid: std::process::id(), page: Self::page() }
-    }
-
-    #[cfg(target_os = "linux")]
-    fn page() -> Option<std::ptr::NonNull<u8>> {
-        // The kernel zeroes this page in a forked child, so its first byte is 1 only in the process that made it.
-        let rights = libc::PROT_READ | libc::PROT_WRITE;
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-        // SAFETY: a new anonymous mapping, which is written only once it is known to exist.
-        unsafe {
-            let page = libc::mmap(std::ptr::null_mut(), 1, rights, flags, -1, 0);
-            if page == libc::MAP_FAILED {
-                return None;
-            }
-            if libc::madvise(page, 1, libc::MADV_WIPEONFORK) != 0 {
-                libc::munmap(page, 1);
-                return None;
-            }
-            page.cast::<u8>().write(1);
-            std::ptr::NonNull::new(page.cast())
-        }
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn page() -> Option<std::ptr::NonNull<u8>> {
-        None
-    }
-
-    #[inline]
-    pub(crate) fn is_me(&self) -> bool {
-        match self.page {
-            // SAFETY: the page is mapped until this value is dropped. The read is volatile because a fork changes it.
-            Some(page) => unsafe { page.read_volatile() == 1 },
-            None => self.pid == std::process::id(),
-        }
-    }
-}
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        if let Some(page) = self.page {
-            // SAFETY: this value mapped it, and nothing else refers to it.
-            unsafe { libc::munmap(page.as_ptr().cast(), 1) };
-        }
-    }
+/// Fails in a child of the process that made `owner`.
+pub(crate) fn check_not_forked(owner: &Owner) -> Result<()> {
+    let text = "this object belongs to the parent process; open a new one after fork";
+    if owner.is_me() { Ok(()) } else { Err(Error::new(Code::Forked, text)) }
 }
 
 #[cfg(test)]

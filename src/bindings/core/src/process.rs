@@ -46,7 +46,7 @@ impl<T> ProcessLocal<T> {
 
     /// Returns this process's value. If another thread has set one first, `value` is dropped.
     pub fn set_if_empty(&self, value: T) -> &T {
-        let mut new = Box::new(Owned { owner: Owner::new(), value });
+        let mut new = Box::new(Owned { owner: Owner::claim(), value });
         loop {
             // Acquire: pairs with another thread's exchange below.
             let latest = self.latest.load(Ordering::Acquire);

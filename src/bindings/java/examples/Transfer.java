@@ -6,7 +6,6 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Scanner;
-import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import ordain.*;
 
@@ -61,7 +60,7 @@ class Transfer {
         for (var lines = new Scanner(System.in); lines.hasNextLine();) {
             String line = lines.nextLine();
             int index = calls.size();
-            calls.add(client.callAsync(UUID.randomUUID(), shardsOf(numbers(line)), line.getBytes())
+            calls.add(client.callAsync(client.newId(), shardsOf(numbers(line)), line.getBytes())
                             .handle((result, error) -> error == null ? new String(result) : describe(error))
                             .thenAccept(told -> System.out.println(index + " " + told)));
         }

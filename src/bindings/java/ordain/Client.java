@@ -158,6 +158,11 @@ public final class Client implements AutoCloseable {
         return send(new Request(tx, participants, data));
     }
 
+    /** The same with an id from {@link #newId}. */
+    public Place send(String id, long[] participants, byte[] data) {
+        return send(new Request(id, participants, data));
+    }
+
     /** Orders a transaction without data. Its place lists {@code history} predecessors for each participant. */
     public Place order(UUID tx, long[] participants, int history) {
         return send(new Request(tx, participants, NO_DATA, history, ""));
@@ -174,6 +179,11 @@ public final class Client implements AutoCloseable {
         return call(new Request(tx, participants, data));
     }
 
+    /** The same with an id from {@link #newId}. */
+    public byte[] call(String id, long[] participants, byte[] data) {
+        return call(new Request(id, participants, data));
+    }
+
     /**
      * Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
      * with the same id is not applied again, and returns the same result.
@@ -185,6 +195,11 @@ public final class Client implements AutoCloseable {
     /** Like {@link #callAll(Request)}. */
     public Map<Long, byte[]> callAll(UUID tx, long[] participants, byte[] data) {
         return callAll(new Request(tx, participants, data));
+    }
+
+    /** The same with an id from {@link #newId}. */
+    public Map<Long, byte[]> callAll(String id, long[] participants, byte[] data) {
+        return callAll(new Request(id, participants, data));
     }
 
     /** Like {@link #call(Request)}, but returns the result of each participant, by its id. */
@@ -202,6 +217,11 @@ public final class Client implements AutoCloseable {
     /** Like {@link #callAsync(Request)}. */
     public CompletableFuture<byte[]> callAsync(UUID tx, long[] participants, byte[] data) {
         return callAsync(new Request(tx, participants, data));
+    }
+
+    /** The same with an id from {@link #newId}. */
+    public CompletableFuture<byte[]> callAsync(String id, long[] participants, byte[] data) {
+        return callAsync(new Request(id, participants, data));
     }
 
     /** Queues a call, with the backpressure of {@link #sendAsync(Request)}. */
@@ -278,6 +298,11 @@ public final class Client implements AutoCloseable {
         return sendAsync(new Request(tx, participants, data));
     }
 
+    /** The same with an id from {@link #newId}. */
+    public CompletableFuture<Place> sendAsync(String id, long[] participants, byte[] data) {
+        return sendAsync(new Request(id, participants, data));
+    }
+
     /**
      * Queues a transaction. Backpressure: while {@link Config#inFlightMax} are in flight it blocks, and after the
      * timeout it throws. A transaction whose future is cancelled may still be ordered.
@@ -304,8 +329,20 @@ public final class Client implements AutoCloseable {
         }
     }
 
-    /** A token for transactions that have not been attempted yet. It makes their retries safe, however late. */
+    /**
+     * The id for a new transaction, as text of at most 127 characters. Store it with the transaction, and use it for
+     * every attempt. That makes a retry safe however late it comes, also through another client.
+     */
+    public String newId() {
+        return token(true);
+    }
+
+    /** A token for UUIDs that you derive yourself, and have not attempted yet. It makes their retries as safe. */
     public String retryToken() {
+        return token(false);
+    }
+
+    private String token(boolean withId) {
         long begun = System.nanoTime();
         String token = "";
         while (token.isEmpty()) {
@@ -314,7 +351,8 @@ public final class Client implements AutoCloseable {
             turns.lock();
             try {
                 long waitNs = Math.max(0, Math.min(Handle.SLICE_NS, timeoutNs - (System.nanoTime() - begun)));
-                token = Codec.text(handle.run(Native.RETRY_TOKEN, ByteBuffer.allocate(8).putLong(waitNs)));
+                ByteBuffer input = ByteBuffer.allocate(12).putLong(waitNs).putInt(withId ? 1 : 0);
+                token = Codec.text(handle.run(Native.RETRY_TOKEN, input));
             } finally {
                 turns.unlock();
             }

@@ -152,8 +152,11 @@ final class Handle {
             }
             worker.shutdown();
             timer.shutdown();
-            run(Native.CLOSE, ByteBuffer.allocate(8).putLong(waitNs));
-            release();
+            try {
+                run(Native.CLOSE, ByteBuffer.allocate(8).putLong(waitNs));
+            } finally {
+                release();
+            }
         }
         join(workerThread);
         join(timerThread);

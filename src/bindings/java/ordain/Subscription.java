@@ -30,16 +30,31 @@ public final class Subscription implements AutoCloseable {
         this(config, Codec.cursor(participant, ""), from, null);
     }
 
-    private Subscription(Config config, ByteBuffer cursor, ByteBuffer from, String behind) {
+    /** A null position stands for the cursor's. */
+    private Subscription(Config config, ByteBuffer cursor, ByteBuffer position, String behind) {
+        ByteBuffer from = position == null ? Codec.bookmark("") : position;
         ByteBuffer standby = Codec.optionalText(behind);
-        ByteBuffer input = Codec.config(config, 0, cursor.position() + from.position() + standby.position());
-        input.put(cursor.flip()).put(from.flip()).put(standby.flip());
+        ByteBuffer input = Codec.config(config, 0, cursor.position() + 4 + from.position() + standby.position());
+        input.put(cursor.flip()).putInt(position == null ? 0 : 1).put(from.flip()).put(standby.flip());
         ByteBuffer opened = Native.run(Native.OPEN_SUBSCRIPTION, input);
         empty = Codec.batch(opened);
         handle = new Handle(opened.getLong());
     }
 
-    /** Subscribes. It does not wait for a server. */
+    /**
+     * Subscribes after what was last acknowledged, or from the start if the participant has no cursor. After a crash,
+     * it returns again what was applied but not yet acknowledged. It does not wait for a server.
+     */
+    public static Subscription open(Config config, long participant) {
+        return new Subscription(config, Integer.toUnsignedLong(Codec.participant(participant)), null);
+    }
+
+    /** The same for the cursor with this name, also of {@link Registry#WHOLE_ORDER}. */
+    public static Subscription ofCursor(Config config, long participant, String name) {
+        return new Subscription(config, Codec.cursor(participant, name), null, null);
+    }
+
+    /** Subscribes after a position. It does not wait for a server. */
     public static Subscription open(Config config, long participant, Position position) {
         return new Subscription(
                 config, Integer.toUnsignedLong(Codec.participant(participant)), Codec.bookmark(position));
@@ -169,6 +184,7 @@ public final class Subscription implements AutoCloseable {
     /**
      * Tells the servers that a registered participant's transactions up to this position are durable. It does not wait,
      * and is repeated until they confirm it. It throws if the position was not delivered, or is of another instance.
+     * If the cursor does not exist, a later call or {@link #close} fails with {@link ErrorCode#GONE}.
      */
     public void ack(Position position) {
         handle.run(Native.ACK, Codec.bookmark(position));
@@ -179,7 +195,7 @@ public final class Subscription implements AutoCloseable {
         handle.run(Native.ACK, Codec.bookmark(bookmark));
     }
 
-    /** Whether the servers have confirmed the last acknowledgement, or the participant is not registered. */
+    /** Whether the servers have confirmed the last acknowledgement. */
     public boolean isAcked() {
         return handle.run(Native.STATE, ByteBuffer.allocate(0)).slice().getInt(Long.BYTES) != 0;
     }
@@ -204,7 +220,10 @@ public final class Subscription implements AutoCloseable {
         close(CLOSE_WAIT);
     }
 
-    /** Ends the calls that wait. Logs a warning unless the last acknowledgement is confirmed within {@code wait}. */
+    /**
+     * Ends the calls that wait. Logs a warning unless the last acknowledgement is confirmed within {@code wait}, and
+     * throws if the servers have refused it and no call has said so.
+     */
     public void close(Duration wait) {
         handle.close(Codec.nanos("wait", wait));
     }

@@ -53,8 +53,12 @@ impl Driver {
 
     /// Writes a token if one is ready. Otherwise it waits at most `wait` for a datagram, handles that, and writes an
     /// empty text, on which Java calls again. A `wait` of zero is the last attempt, which fails without a token.
-    pub(crate) fn retry_token(&mut self, wait: Span, out: &mut Output) -> Result<()> {
-        let token = retry_token(&mut self.client, wait == Span::default())?;
+    pub(crate) fn retry_token(&mut self, wait: Span, with_id: bool, out: &mut Output) -> Result<()> {
+        let mut token = retry_token(&mut self.client, wait == Span::default())?;
+        if with_id && token.is_some() {
+            // The client has a recent token, so this does not wait.
+            token = Some(self.client.new_id()?.to_string());
+        }
         if token.is_none() {
             let until = clock::monotonic().plus(wait).min(self.client.deadline());
             poll::readable(self.client.as_fd(), until)?;

@@ -119,7 +119,7 @@ fn call_client(
     let mut driver = driver.lock().unwrap_or_else(PoisonError::into_inner);
     match operation {
         op::TURN => driver.with(|driver| driver.turn(input, out))?,
-        op::RETRY_TOKEN => driver.with(|driver| driver.retry_token(Span::new(input.u64()?), out))?,
+        op::RETRY_TOKEN => driver.with(|driver| driver.retry_token(Span::new(input.u64()?), input.u32()? != 0, out))?,
         op::CLOSE => {
             fresh_reads.close();
             driver.close();
@@ -161,10 +161,13 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
         }
         op::OPEN_SUBSCRIPTION => {
             let cursor = input.cursor()?;
+            let has_position = input.u32()? != 0;
             let from = input.bookmark()?;
             let connector = ordain_binding::behind(connector.clone(), input.optional_text()?.as_deref())?;
             out.batch_head(from, 0);
-            Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe_at(cursor, from)?))?)
+            Object::Subscription(SharedSubscription::open(|| {
+                Ok(connector.subscribe_after(cursor, has_position.then_some(from))?)
+            })?)
         }
         op::OPEN_READER => Object::Reader(Exclusive::open(options.timeout, reader)?.into()),
         outcomes::OPEN => Object::Outcomes(SharedOutcomes::open(&connector, input.optional_participant()?)?),
@@ -197,7 +200,7 @@ fn call_subscription(feed: &SharedSubscription, operation: i32, input: &mut Inpu
                 Ok(())
             })?;
         }
-        op::CLOSE => feed.close(Span::new(input.u64()?)),
+        op::CLOSE => feed.close(Span::new(input.u64()?))?,
         _ => return Err(unknown(operation)),
     }
     Ok(())

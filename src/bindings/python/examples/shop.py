@@ -4,7 +4,6 @@ import json
 import os
 import sqlite3
 import sys
-import uuid
 from functools import partial
 
 import ordain
@@ -51,7 +50,7 @@ def buy(shard: int, db: sqlite3.Cursor, call: ordain.Call) -> bytes:
 def order_seat(client: ordain.Client, customer: str, seat: int) -> str:
     order = json.dumps({"customer": customer, "seat": seat}).encode()
     try:
-        results = client.call_all(uuid.uuid4(), [SEATS, WALLETS], order)
+        results = client.call_all(client.new_id(), [SEATS, WALLETS], order)
     except ordain.DeclinedError as decline:
         return str(decline)
     return f"{results[SEATS].decode()}, {int(results[WALLETS])} left"

@@ -3,7 +3,6 @@
 import os
 import sqlite3
 import sys
-import uuid
 from functools import partial
 
 import ordain
@@ -33,9 +32,9 @@ def transfer(shard: int, db: sqlite3.Cursor, call: ordain.Call) -> bytes:
     return b"paid"
 
 
-def request(line: str) -> tuple[uuid.UUID, set[int], bytes]:
+def request(client: ordain.Client, line: str) -> tuple[str, set[int], bytes]:
     shards = {shard_of(int(account)) for account in line.split()[:2]}
-    return uuid.uuid4(), shards, line.encode()
+    return client.new_id(), shards, line.encode()
 
 
 match sys.argv[1:]:
@@ -46,8 +45,8 @@ match sys.argv[1:]:
         function = partial(transfer, int(shard))
         ordain.serve(*CLUSTER, int(shard), db, function, replica=name, together=[1, 2], speculate=True)
     case ["pay"]:
-        with ordain.Client(*CLUSTER, timeout=120, in_order=True) as client:
-            for reply in client.call_many(map(request, sys.stdin)):
+        with ordain.Client(*CLUSTER, timeout=120) as client:
+            for reply in client.call_many(request(client, line) for line in sys.stdin):
                 try:
                     print(reply.user, reply.result().decode(), flush=True)
                 except ordain.DeclinedError as decline:

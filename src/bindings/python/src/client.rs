@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
 use crate::calls::{blocking, blocking_in_client, check_signals, connector, of_this_process, or_raise};
-use crate::convert::{exception, number, number_or, options, span_of_seconds, tx_id, wrong_type};
+use crate::convert::{exception, id_text, number, number_or, options, span_of_seconds, tx_id, wrong_type};
 use crate::fresh::Wait;
 use crate::results::{Ended, Place, outcomes};
 
@@ -20,16 +20,19 @@ const PLACE: u8 = 0;
 const RESULT: u8 = 1;
 
 /// The arguments of a request, in the types of Rust.
-struct Arguments<'py> {
+struct Arguments<'a, 'py> {
     tx: ordain::TxId,
+    /// A token, or the id that contains one.
+    retry_token: Option<&'a str>,
     participants: Vec<u32>,
     data: Option<Bound<'py, PyBytes>>,
     history: u32,
 }
 
-impl<'py> Arguments<'py> {
+impl<'a, 'py> Arguments<'a, 'py> {
     fn of(
-        tx: &Bound<'py, PyAny>,
+        tx: &'a Bound<'py, PyAny>,
+        retry_token: Option<&'a str>,
         participants: &Bound<'py, PyAny>,
         data: Option<&Bound<'py, PyAny>>,
         history: Option<&Bound<'py, PyAny>>,
@@ -47,15 +50,22 @@ impl<'py> Arguments<'py> {
                 &Error::argument(format_args!("more than {PARTICIPANTS_MAX} participants")),
             ));
         }
+        let id = id_text(tx);
+        if id.is_some() && retry_token.is_some() {
+            let text = "an id from new_id() contains its retry token; leave out retry_token";
+            return Err(exception(tx.py(), &Error::argument(text)));
+        }
         Ok(Self {
             tx: tx_id(tx)?,
+            retry_token: id.or(retry_token),
             participants,
             data: data.map(bytes).transpose()?,
             history: number_or(history, "history", 0)?,
         })
     }
 
-    fn request<'a>(&'a self, retry_token: Option<&'a str>, wait_for: WaitFor) -> Request<'a> {
+    fn request(&self, wait_for: WaitFor) -> Request<'_> {
+        let retry_token = self.retry_token;
         let data = self.data.as_ref().map_or(&[][..], |data| data.as_bytes());
         Request { tx: self.tx, participants: &self.participants, data, history: self.history, retry_token, wait_for }
     }
@@ -73,9 +83,20 @@ pub(crate) fn bytes<'py>(data: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyByte
 pub(crate) struct Client {
     sender: Reopening<SharedClient<Py<PyAny>>>,
     fresh_reads: FreshReads,
+    connector: ordain::Connector,
+    options: ordain::Options,
 }
 
 impl Client {
+    fn open(py: Python<'_>, connector: ordain::Connector, options: ordain::Options, wait: bool) -> PyResult<Self> {
+        let fresh_reads = FreshReads::new(&connector, options.timeout);
+        let own = connector.clone();
+        let connect = move || Ok(if wait { own.connect(options)? } else { own.client(options)? });
+        let open = move || SharedClient::open(&options, &connect);
+        let sender = blocking_in_client(py, || Reopening::open(open))?;
+        Ok(Self { sender, fresh_reads, connector, options })
+    }
+
     fn shared(&self, py: Python<'_>) -> PyResult<&SharedClient<Py<PyAny>>> {
         of_this_process(py, &self.sender)
     }
@@ -106,11 +127,12 @@ impl Client {
         let options = options(servers.py(), timeout, number_or(in_flight_max, "in_flight_max", 1_024)?)?;
         let connector = connector(servers, &key, instance)?;
         let connector = if in_order { connector.in_order() } else { connector };
-        let fresh_reads = FreshReads::new(&connector, options.timeout);
-        let connect = move || Ok(if wait { connector.connect(options)? } else { connector.client(options)? });
-        let open = move || SharedClient::open(&options, &connect);
-        let sender = blocking_in_client(servers.py(), || Reopening::open(open))?;
-        Ok(Self { sender, fresh_reads })
+        Self::open(servers.py(), connector, options, wait)
+    }
+
+    /// Another client with the same servers, key and options, which sends in order.
+    fn _open_lane(&self, py: Python<'_>) -> PyResult<Self> {
+        Self::open(py, self.connector.clone().in_order(), self.options, true)
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, history = None, retry_token = None))]
@@ -122,8 +144,8 @@ impl Client {
         history: Option<&Bound<'_, PyAny>>,
         retry_token: Option<&str>,
     ) -> PyResult<Place> {
-        let arguments = Arguments::of(tx, participants, data, history)?;
-        let request = arguments.request(retry_token, WaitFor::Place);
+        let arguments = Arguments::of(tx, retry_token, participants, data, history)?;
+        let request = arguments.request(WaitFor::Place);
         let shared = self.shared(tx.py())?;
         blocking(tx.py(), || shared.send(&request, check_signals)?.place).map(Place::from)
     }
@@ -136,8 +158,8 @@ impl Client {
         data: Option<&Bound<'_, PyAny>>,
         retry_token: Option<&str>,
     ) -> PyResult<Vec<u8>> {
-        let arguments = Arguments::of(tx, participants, data, None)?;
-        self.await_call(tx.py(), &arguments.request(retry_token, WaitFor::Result))
+        let arguments = Arguments::of(tx, retry_token, participants, data, None)?;
+        self.await_call(tx.py(), &arguments.request(WaitFor::Result))
     }
 
     #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
@@ -148,8 +170,8 @@ impl Client {
         data: Option<&Bound<'_, PyAny>>,
         retry_token: Option<&str>,
     ) -> PyResult<BTreeMap<u32, Vec<u8>>> {
-        let arguments = Arguments::of(tx, participants, data, None)?;
-        let joined = self.await_call(tx.py(), &arguments.request(retry_token, WaitFor::AllResults))?;
+        let arguments = Arguments::of(tx, retry_token, participants, data, None)?;
+        let joined = self.await_call(tx.py(), &arguments.request(WaitFor::AllResults))?;
         Ok(Self::_split_results(&joined))
     }
 
@@ -188,13 +210,13 @@ impl Client {
         wait_for: u8,
         wait: bool,
     ) -> PyResult<bool> {
-        let arguments = Arguments::of(tx, participants, data, history)?;
+        let arguments = Arguments::of(tx, retry_token, participants, data, history)?;
         let wait_for = match wait_for {
             PLACE => WaitFor::Place,
             RESULT => WaitFor::Result,
             _ => WaitFor::AllResults,
         };
-        let request = arguments.request(retry_token, wait_for);
+        let request = arguments.request(wait_for);
         let channel = Channel::Polled(channel);
         let shared = self.shared(tx.py())?;
         if wait {
@@ -258,6 +280,38 @@ impl Client {
         blocking(py, || shared.retry_token(check_signals))
     }
 
+    fn new_id(&self, py: Python<'_>) -> PyResult<String> {
+        Self::_id_with(py, &self.retry_token(py)?)
+    }
+
+    #[staticmethod]
+    fn _id_with(py: Python<'_>, token: &str) -> PyResult<String> {
+        Ok(ordain::RetryId::random(or_raise(py, token.parse().map_err(Error::argument))?).to_string())
+    }
+
+    fn _is_idle(&self, py: Python<'_>) -> PyResult<bool> {
+        or_raise(py, self.shared(py)?.with(|client| Ok(client.in_flight() == 0)))
+    }
+
+    /// Copies the tokens of all undecided transactions, or of one, so that `other` can retry those safely too.
+    fn _pass_tokens_to(&self, py: Python<'_>, other: &Self, only: Option<&Bound<'_, PyAny>>) -> PyResult<()> {
+        let only = only.map(tx_id).transpose()?;
+        let find = |client: &mut ordain::Client| {
+            Ok(match only {
+                Some(tx) => client.retry_token_of(tx).map(|token| (tx, token)).into_iter().collect(),
+                None => client.kept_tokens().collect(),
+            })
+        };
+        let kept: Vec<_> = or_raise(py, self.shared(py)?.with(find))?;
+        let keep = |client: &mut ordain::Client| {
+            for (tx, token) in kept {
+                client.keep_token(tx, token);
+            }
+            Ok(())
+        };
+        or_raise(py, other.shared(py)?.with(keep))
+    }
+
     fn _try_retry_token(&self, py: Python<'_>) -> PyResult<Option<String>> {
         or_raise(py, self.shared(py)?.with(|client| retry_token(client, false)))
     }
@@ -267,6 +321,10 @@ impl Client {
     }
 
     fn _keep_token(&self, tx: &Bound<'_, PyAny>, token: &str) -> PyResult<()> {
+        if id_text(tx).is_some() {
+            // Its repeat brings the token along.
+            return Ok(());
+        }
         let id = tx_id(tx)?;
         let Some(shared) = self.sender.opened() else { return Ok(()) };
         let kept = shared.with(|client| {

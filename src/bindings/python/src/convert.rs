@@ -1,5 +1,5 @@
 //! Converts arguments and errors.
-use ordain_binding::ordain::{Options, Span, TxId};
+use ordain_binding::ordain::{Options, RetryId, Span, TxId};
 use ordain_binding::{ClientOptions, Error};
 use pyo3::exceptions::{PyOverflowError, PyTypeError};
 use pyo3::prelude::*;
@@ -91,11 +91,20 @@ pub(crate) fn span_of_seconds(py: Python<'_>, seconds: Option<f64>) -> PyResult<
     }
 }
 
+/// The text of a value that is meant as an id from `new_id`.
+pub(crate) fn id_text<'a>(value: &'a Bound<'_, PyAny>) -> Option<&'a str> {
+    value.cast::<PyString>().ok()?.to_str().ok().filter(|text| text.trim_start().starts_with(RetryId::PREFIX))
+}
+
 pub(crate) fn tx_id(value: &Bound<'_, PyAny>) -> PyResult<TxId> {
     let py = value.py();
     let imports = Imports::get(py)?;
+    if let Some(text) = id_text(value) {
+        let id = text.parse::<RetryId>().map_err(|error| exception(py, &Error::argument(error)))?;
+        return Ok(id.tx());
+    }
     if !value.is_instance(imports.uuid.bind(py))? {
-        return Err(wrong_type(value, "tx", "a uuid.UUID"));
+        return Err(wrong_type(value, "tx", "a uuid.UUID or an id from new_id()"));
     }
     let number: u128 = value.getattr(imports.int.bind(py))?.extract()?;
     Ok(TxId::new(number.to_be_bytes()))

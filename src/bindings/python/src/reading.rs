@@ -47,12 +47,12 @@ impl Subscription {
         behind: Option<&str>,
     ) -> PyResult<Self> {
         let id = crate::registry::cursor_id(servers.py(), participant, cursor)?;
-        let from = position.map_or(Ok(Bookmark::START), self::position)?;
+        let from = position.map(self::position).transpose()?;
         let limit = silence_limit.map(|seconds| span_of_seconds(servers.py(), Some(seconds))).transpose()?;
         let connector = connector(servers, &key, instance)?;
         let connector = or_raise(servers.py(), ordain_binding::behind(connector, behind))?;
         let open = || {
-            let mut feed = connector.subscribe_at(id, from)?;
+            let mut feed = connector.subscribe_after(id, from)?;
             feed.set_silence_limit(limit);
             Ok(feed)
         };
@@ -96,10 +96,7 @@ impl Subscription {
     #[pyo3(signature = (timeout = 2.0))]
     fn close(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
         let wait = span_of_seconds(py, Some(timeout))?;
-        blocking_in_client(py, || {
-            self.0.close(wait);
-            Ok(())
-        })
+        blocking_in_client(py, || self.0.close(wait))
     }
 }
 

@@ -41,10 +41,10 @@ def test_commands_take_flags_then_a_configuration_then_the_exported_servers(clus
         assert sender("--key", key, servers=servers, key="gone.key") == dev
         assert sender("--servers", servers, servers=NO_SERVER, key=key, config="gone.toml") == dev
         assert sender("--config", cluster.config, servers=NO_SERVER, key=key) == local
-        assert sender(config=cluster.config, servers=NO_SERVER, key=key) == local
-    assert "takes precedence over ORDAIN_SERVERS" in order(config=cluster.config, servers=NO_SERVER).stderr
+        assert sender(config=cluster.config, servers=servers, key=key) == local
     assert "ORDAIN_SERVERS" not in order(config=cluster.config, servers=servers).stderr
     for run, words in [
+        (order(config=cluster.config, servers=NO_SERVER), "unclear which cluster you mean"),
         (order(), "set ORDAIN_SERVERS and ORDAIN_KEY"),
         (order(servers=servers), "or set ORDAIN_KEY"),
         (order(servers="127.0.0.1:x", key=key), "ORDAIN_SERVERS: '127.0.0.1:x' is not a valid HOST:PORT"),

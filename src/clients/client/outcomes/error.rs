@@ -71,8 +71,9 @@ impl fmt::Display for OutcomeError {
                  `ordain participant list`). Then request the result again, or repeat the call with the same id"
             ),
             Self::Forbidden => f.write_str(
-                "this principal may not read the transaction's results. The principal did not send the transaction, \
-                 and has no read access to any of the participants. An operator can grant access in `read.allowed`",
+                "this principal may not read the transaction's results. It has no read access to any of the \
+                 participants, and is not recorded as the sender, which only a transaction with a payload records. An \
+                 operator can grant access in `read.allowed`",
             ),
             Self::MayNotAct(id) => write!(
                 f,

@@ -50,8 +50,8 @@ impl Ticket {
     pub(super) fn admits(&self, asker: Principal, readable: Option<NodeId>) -> bool {
         match readable {
             Some(participant) => self.participants.contains(&participant),
-            // A transaction without data does not name its sender.
-            None => self.sender.is_none_or(|sender| sender == asker),
+            // If the ticket does not name the sender, nothing tells that writer from the others.
+            None => self.sender == Some(asker),
         }
     }
 

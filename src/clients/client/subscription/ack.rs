@@ -14,13 +14,13 @@ use ordain_wire::data::cursor::CursorId;
 
 use super::error::SubscriptionError;
 
-/// The pause before a newer acknowledgement: if the backlog is filling up, if it is not, and if there is none.
+/// The pause before a newer acknowledgement: if the backlog is filling up, if it is not, and after a refusal.
 const URGENT_PAUSE: Span = Span::millis(2);
 const RELAXED_PAUSE: Span = Span::millis(20);
-const UNREGISTERED_PAUSE: Span = Span::millis(250);
-/// The longest pause between repetitions. They go on for an unregistered participant, which may be registered later.
+const REFUSED_PAUSE: Span = Span::millis(250);
+/// The longest pause between repetitions. They go on after a refusal, since the cursor or the right may be added.
 const REPEAT_PAUSE_MAX: Span = Span::millis(100);
-const UNREGISTERED_REPEAT_PAUSE: Span = Span::secs(2);
+const REFUSED_REPEAT_PAUSE: Span = Span::secs(2);
 /// The pause before a *query*, which asks what is in force: if the last query got no reply, and otherwise.
 const QUERY_RETRY_PAUSE: Span = Span::millis(250);
 const QUERY_PAUSE: Span = Span::secs(2);
@@ -36,14 +36,10 @@ pub(super) struct Acks {
     /// How often `sent` was repeated.
     repeats: u32,
     /// What the last reply showed.
-    is_unregistered: bool,
     is_forbidden: bool,
-    /// The cursor has a name, and does not exist.
     is_cursor_missing: bool,
     /// The cursor has no name, and its participant has only named ones.
     needs_name: bool,
-    /// The caller was told of that.
-    is_warned: bool,
     /// The backlog holds a good part of its quota.
     pub(super) is_urgent: bool,
     has_backlog: bool,
@@ -58,7 +54,7 @@ pub(super) struct Acks {
 }
 
 /// The whole order has only named cursors.
-const fn can_exist(cursor: CursorId) -> bool {
+pub(super) const fn can_exist(cursor: CursorId) -> bool {
     cursor.is_named() || cursor.participant().is_some()
 }
 
@@ -90,11 +86,19 @@ impl Acks {
     }
 
     pub(super) const fn refusal(&self) -> SubscriptionError {
-        if self.is_cursor_missing { SubscriptionError::NoCursor(self.cursor) } else { SubscriptionError::MayNotAct }
+        match (self.is_cursor_missing, self.needs_name) {
+            (true, true) => SubscriptionError::CursorNameNeeded(self.cursor),
+            (true, false) => SubscriptionError::NoCursor(self.cursor),
+            (false, _) => SubscriptionError::MayNotAct,
+        }
     }
 
     pub(super) fn has_new_refusal(&self) -> bool {
         self.is_refused() && self.reported < self.sent
+    }
+
+    pub(super) const fn has_reported_refusal(&self) -> bool {
+        self.reported.get() > self.confirmed.get()
     }
 
     /// Returns the refusal, and notes that the caller has been told of it.
@@ -103,17 +107,22 @@ impl Acks {
         self.refusal()
     }
 
-    /// Whether acknowledgements have just turned out to move nothing, since the subscription names no cursor.
-    pub(super) const fn take_name_warning(&mut self) -> bool {
-        let is_due = self.needs_name && !self.is_warned;
-        self.is_warned |= is_due;
-        is_due
+    pub(super) fn raise(&mut self, seq: ParticipantSeq) -> Result<(), SubscriptionError> {
+        if seq.get() > 0 && !can_exist(self.cursor) {
+            return Err(SubscriptionError::CursorNameNeeded(self.cursor));
+        }
+        self.wanted = self.wanted.max(seq);
+        Ok(())
     }
 
-    pub(super) fn raise(&mut self, seq: ParticipantSeq) {
-        if can_exist(self.cursor) {
-            self.wanted = self.wanted.max(seq);
-        }
+    /// The highest number that the caller has acknowledged.
+    pub(super) const fn wanted(&self) -> ParticipantSeq {
+        self.wanted
+    }
+
+    /// Whether the caller has acknowledged something, and the cursor is known to exist.
+    pub(super) const fn moves_cursor(&self) -> bool {
+        self.wanted.get() > 0 && self.has_backlog
     }
 
     /// The acknowledgement that is not known to be in force.
@@ -122,7 +131,7 @@ impl Acks {
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.pending().is_none() || self.is_unregistered
+        self.pending().is_none()
     }
 
     /// When to send the caller's newest acknowledgement, `wanted`. If a server has confirmed that already, this is the
@@ -132,8 +141,8 @@ impl Acks {
             return self.next_query_at.unwrap_or(LocalTime::NEVER);
         }
         let is_new = self.wanted > self.sent;
-        if self.is_unregistered || self.is_refused() {
-            return self.sent_at.plus(if is_new { UNREGISTERED_PAUSE } else { UNREGISTERED_REPEAT_PAUSE });
+        if self.is_refused() {
+            return self.sent_at.plus(if is_new { REFUSED_PAUSE } else { REFUSED_REPEAT_PAUSE });
         }
         let is_caller_waiting = self.awaited > self.confirmed;
         let is_urgent = self.is_urgent || is_caller_waiting;
@@ -191,11 +200,9 @@ impl Acks {
     fn note_refusal(&mut self, reply: &BacklogsView<'_>) {
         // A refusal counts only if an acknowledgement is unconfirmed, and not if the subscription has merely asked.
         let is_ack_in_flight = self.sent > self.confirmed;
-        let has_no_cursor = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
-        self.is_unregistered = has_no_cursor && !self.cursor.is_named();
-        self.is_cursor_missing = has_no_cursor && self.cursor.is_named();
+        self.is_cursor_missing = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
         // With a default quota of 0, a server says that the participant has only named cursors.
-        self.needs_name = self.is_unregistered && reply.head.default_quota == 0;
+        self.needs_name = !self.cursor.is_named() && reply.head.default_quota == 0;
         self.is_forbidden = is_ack_in_flight && reply.head.declined == Some(Declined::Forbidden);
     }
 }

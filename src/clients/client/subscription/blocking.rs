@@ -203,7 +203,8 @@ impl Subscription {
     }
 
     /// Tells the servers that a registered participant no longer needs the transactions up to `bookmark`. Call it only
-    /// when their effects are durable. It has no effect if the participant is not registered.
+    /// when their effects are durable. If the cursor does not exist, a later call fails with
+    /// [`SubscriptionError::NoCursor`].
     ///
     /// It does not block. [`Subscription::next_batch`], [`Subscription::wait_acked`] and closing repeat it until the
     /// servers confirm it.
@@ -354,6 +355,9 @@ impl Subscription {
         if self.machine.acks.is_refused() {
             return Err(self.machine.acks.refusal());
         }
+        if let Some(error) = self.machine.take_sharing_error() {
+            return Err(error);
+        }
         let Some(seq) = self.machine.unconfirmed() else { return waited };
         // A lost position is the better reason, since it explains why nothing was confirmed.
         self.machine.check_history()?;
@@ -372,10 +376,17 @@ impl Subscription {
         self.machine.bookmark()
     }
 
-    /// Whether the last acknowledgement is in force, or a server has said that the participant is not registered.
+    /// Whether the last acknowledgement is in force.
     #[must_use]
     pub fn is_acked(&self) -> bool {
         self.machine.is_acked() && self.bad_ack.is_none()
+    }
+
+    /// Whether a call has already returned the refusal of an acknowledgement.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_reported_refusal(&self) -> bool {
+        self.machine.acks.has_reported_refusal()
     }
 
     /// Whether the cluster has lost the position, so that every call fails.
@@ -435,12 +446,6 @@ impl Subscription {
         })?;
         // Once a silence has ended, the part that was returned as an error must not count for the next one.
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
-        if self.machine.acks.take_name_warning() {
-            self.warn(
-                "acknowledgements have no effect, because this subscription has no cursor name. This participant has \
-                 only named cursors (see `ordain participant list`), so pass your cursor's name when you subscribe",
-            );
-        }
         if self.warnings.is_due(self.machine.unserved()) {
             self.warn(self.machine.why_unserved());
         }
@@ -510,6 +515,40 @@ impl Connector {
         } else if self.instance != Instance::NONE && self.instance != position.instance {
             return Err(SubscriptionError::OtherInstance { expected: position.instance, running: self.instance });
         }
-        Ok(Subscription::open_with(self, participant, position, None, false)?.knowing(cursor, after.landmark))
+        let mut feed =
+            Subscription::open_with(self, participant, position, None, false)?.knowing(cursor, after.landmark);
+        if !self.shares_cursors {
+            feed.machine.watch_for_sharing();
+        }
+        Ok(feed)
+    }
+
+    /// Subscribes after the last transaction that was acknowledged on this cursor, for a program that stores no
+    /// bookmark. After a crash, it gets again what it had applied but not yet acknowledged. For a participant that has
+    /// no cursor at all, reading begins at the start. It does not wait for a server.
+    ///
+    /// # Errors
+    /// As [`Subscription::open`]. If a named cursor is missing, [`Subscription::next_batch`] fails.
+    pub fn subscribe_from_cursor(&self, cursor: impl Into<CursorId>) -> Result<Subscription, SubscriptionError> {
+        let mut feed = self.subscribe_at(cursor.into(), Bookmark::START)?;
+        feed.machine.begin_at_cursor();
+        Ok(feed)
+    }
+
+    /// [`Connector::subscribe_at`] if there is a bookmark, and otherwise [`Connector::subscribe_from_cursor`].
+    #[doc(hidden)]
+    pub fn subscribe_after(
+        &self,
+        cursor: CursorId,
+        after: Option<Bookmark>,
+    ) -> Result<Subscription, SubscriptionError> {
+        after.map_or_else(|| self.subscribe_from_cursor(cursor), |after| self.subscribe_at(cursor, after))
+    }
+
+    /// For a program that opens several subscriptions on one cursor, or has its own rule for rivals.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharing_cursors(self) -> Self {
+        Self { shares_cursors: true, ..self }
     }
 }

@@ -132,7 +132,7 @@ impl From<Position> for Bookmark {
     }
 }
 
-fn checksum(body: &str) -> String {
+pub(crate) fn checksum(body: &str) -> String {
     blake3::hash(body.as_bytes()).to_hex()[..8].to_owned()
 }
 

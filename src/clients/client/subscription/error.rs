@@ -55,9 +55,14 @@ pub enum SubscriptionError {
     /// A server refused an acknowledgement: see its `act.allowed`. Reading goes on, and the acknowledgement is
     /// repeated.
     MayNotAct,
-    /// An acknowledgement found no cursor of this name: it was never added, or was removed or dropped. Reading goes on,
-    /// but nothing is kept for this reader until the cursor is [added](crate::Registry::add_cursor).
+    /// The subscription's cursor does not exist: it was never added, or was removed or dropped. Nothing is kept for
+    /// this reader until the cursor is [added](crate::Registry::add_cursor). After an acknowledgement, reading goes on.
     NoCursor(CursorId),
+    /// The subscription names no cursor, but its participant, or the whole order, has only named ones.
+    CursorNameNeeded(CursorId),
+    /// Somebody else also acknowledges on this cursor. Then either each transaction is applied twice, or the servers
+    /// may delete what the slower reader still needs. Stop one of them, or give each its own cursor. Reading goes on.
+    SharedCursor(CursorId),
     /// An acknowledgement went beyond what the subscription has returned. It had no effect.
     #[non_exhaustive]
     NotDelivered {
@@ -222,6 +227,22 @@ impl fmt::Display for SubscriptionError {
                 f,
                 "the acknowledgement was refused, because this key may not act for the participant. An operator can \
                  grant permission in `act.allowed`"
+            ),
+            Self::NoCursor(id) if !id.is_named() => write!(
+                f,
+                "the acknowledgement has no effect, because {id} is not registered, so the servers keep nothing for \
+                 it. Register it with `ordain participant add`, or do not acknowledge"
+            ),
+            Self::CursorNameNeeded(id) => write!(
+                f,
+                "the subscription does not name a cursor, but {id} has only named cursors; pass your cursor's name \
+                 when you subscribe (see `ordain participant list`)"
+            ),
+            Self::SharedCursor(id) => write!(
+                f,
+                "another process shares this subscription's cursor ({id}), and also acknowledges on it. Transactions \
+                 may be applied twice, or deleted before this process has read them. Stop one of the processes, or \
+                 give each its own cursor with `ordain participant add --cursor NAME`"
             ),
             Self::NoCursor(id) => write!(
                 f,

@@ -12,6 +12,7 @@
 //! again. If the caller has taken it, the subscription ends for good.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
+mod cursor;
 mod pages;
 
 use ordain_session::instance_quorum::InstanceReports;
@@ -29,6 +30,7 @@ use ordain_wire::records::Query;
 use ordain_wire::since::put_since;
 use ordain_wire::{BodyWriter, Full, PAYLOAD_MIN};
 
+use self::cursor::Resuming;
 use super::ack::Acks;
 use super::attachment::{Attachment, Health};
 use super::batch::Batch;
@@ -36,6 +38,7 @@ use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};
 use super::search::{Obstacle, Search};
+use super::sharing::Sharing;
 use super::standby::Standby;
 use super::stream::Stream;
 
@@ -97,6 +100,10 @@ pub(super) struct Machine {
     farewell: Option<Outgoing>,
     search: Search,
     pub(super) acks: Acks,
+    /// Set until the servers have said where the cursor stands, if reading is to begin there.
+    resuming: Option<Resuming>,
+    /// `None` if the cursor may be shared.
+    sharing: Option<Sharing>,
     /// The standby that the subscription stays behind, if any.
     standby: Option<Standby>,
     /// The number of the position that it was opened at.
@@ -137,6 +144,8 @@ impl Machine {
             farewell: None,
             search: Search::new(servers, pick(probed), now),
             acks: Acks::new(CursorId::unnamed(participant), position.seq.get() > 0),
+            resuming: None,
+            sharing: None,
             standby: None,
             opened: position.seq,
             window: WINDOW_FIRST.min(window_max),
@@ -151,10 +160,13 @@ impl Machine {
     }
 
     pub(super) const fn position(&self) -> Position {
-        Position::new(self.instance, self.stream.last())
+        self.bookmark().position()
     }
 
     pub(super) const fn bookmark(&self) -> Bookmark {
+        if self.resuming.is_some() {
+            return Bookmark::new(self.stream.participant, Position::new(self.instance, self.opened));
+        }
         self.stream.bookmark(self.instance)
     }
 
@@ -180,7 +192,7 @@ impl Machine {
             Some(standby) if self.stream.waiting() > 0 => standby.has_position(),
             _ => self.current.end <= self.stream.next(),
         };
-        self.current.health == Health::Good && has_all && !self.is_ready()
+        self.current.health == Health::Good && has_all && !self.is_ready() && self.resuming.is_none()
     }
 
     /// Names the transaction at the position that it was opened at.
@@ -255,11 +267,11 @@ impl Machine {
         if instance != self.instance && !is_inherited && !is_initial {
             return Err(SubscriptionError::ForeignAck { given: instance, subscribed: self.instance });
         }
-        if seq > self.stream.last() {
-            return Err(SubscriptionError::NotDelivered { given: seq, last: self.stream.last() });
+        let last = self.position().seq;
+        if seq > last {
+            return Err(SubscriptionError::NotDelivered { given: seq, last });
         }
-        self.acks.raise(seq);
-        Ok(())
+        self.acks.raise(seq)
     }
 
     pub(super) fn unconfirmed(&self) -> Option<ParticipantSeq> {
@@ -273,7 +285,11 @@ impl Machine {
     /// Whether [`Self::take`] has transactions or an error.
     pub(super) fn is_ready(&self) -> bool {
         let is_forbidden = self.standby.as_ref().is_some_and(Standby::is_forbidden);
-        self.available(1) > 0 || self.verdict().is_some() || self.lost.is_some() || is_forbidden
+        self.available(1) > 0
+            || self.verdict().is_some()
+            || self.lost.is_some()
+            || is_forbidden
+            || self.has_cursor_error()
     }
 
     pub(super) fn has_transactions(&self) -> bool {
@@ -282,12 +298,18 @@ impl Machine {
 
     /// How many transactions the caller may be handed now, up to `most`. Nothing else decides that (R-BEHIND).
     fn available(&self, most: usize) -> usize {
+        if self.resuming.is_some() {
+            return 0;
+        }
         let limit = self.standby.as_ref().map_or(OrderNo::new(u64::MAX), Standby::limit);
         self.stream.count_through(limit, most)
     }
 
     pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.check_history()?;
+        if let Some(error) = self.take_cursor_error() {
+            return Err(error);
+        }
         // The caller gets all transactions before it is told why no more come.
         let available = self.available(most);
         if available > 0 {
@@ -297,7 +319,7 @@ impl Machine {
             return Err(standby.report_refusal());
         }
         let Some(obstacle) = self.verdict() else {
-            return Ok(self.stream.take(0, self.instance));
+            return Ok(Batch::new(Vec::new(), 0, self.bookmark()));
         };
         self.search.forget_verdict();
         let seq = ParticipantSeq::new;
@@ -349,7 +371,7 @@ impl Machine {
             return LocalTime::NEVER;
         }
         let lead = self.current.lead.map_or(LocalTime::NEVER, |lead| lead.until);
-        let served = self.server().map_or(LocalTime::NEVER, |_| self.acks.due().min(self.stream.repair_due()));
+        let served = self.server().map_or(LocalTime::NEVER, |_| self.cursor_due().min(self.stream.repair_due()));
         self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead).min(self.question_due())
     }
 
@@ -404,7 +426,7 @@ impl Machine {
             return Some(Message::Read(probe).to(server));
         }
         let outgoing = self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now));
-        outgoing.or_else(|| self.poll_question(now))
+        outgoing.or_else(|| self.poll_question(now)).or_else(|| self.poll_cursor(now))
     }
 
     fn poll_question(&mut self, now: LocalTime) -> Option<Outgoing> {
@@ -565,8 +587,10 @@ impl Machine {
             // From here on, the message is of the subscription's own instance.
             ToClient::Transactions(page) => self.route_page(now, server, page),
             ToClient::Backlogs(reply) => match &mut self.standby {
-                Some(standby) if reply.head.id != READ_ID => standby.on_reply(server, reply),
-                _ => self.acks.on_reply(reply),
+                Some(standby) if ![READ_ID, Backlog::CLAIM_ID].contains(&reply.head.id) => {
+                    standby.on_reply(server, reply)
+                }
+                _ => self.on_cursor_reply(server, reply),
             },
             _ => {}
         }
@@ -622,7 +646,8 @@ impl Machine {
                 self.instance = running;
                 self.ancestors = ancestry;
                 self.last_inherited = self.stream.last();
-                self.acks.begin_again(seen_seq > 0);
+                self.acks.begin_again(seen_seq > 0 && self.resuming.is_none());
+                self.sharing = self.sharing.as_ref().map(|_| Sharing::new(self.search.servers));
                 self.stream.rewind();
             }
             // The caller has not taken the lost transaction, so ask again about the last one that it has taken.

@@ -26,6 +26,7 @@ pub(crate) mod error;
 mod machine;
 mod outgoing;
 mod search;
+mod sharing;
 mod standby;
 mod stream;
 #[cfg(test)]
@@ -34,5 +35,6 @@ mod tests;
 pub use self::async_subscription::AsyncSubscription;
 pub use self::batch::{Batch, Transaction};
 pub use self::blocking::Subscription;
+pub(crate) use self::bookmark::checksum;
 pub use self::bookmark::{Bookmark, BookmarkError, Position};
 pub use self::error::SubscriptionError;

@@ -15,6 +15,7 @@ use super::all_results::{AllResults, split_results};
 use super::client::Client;
 use super::open_calls::{Call, Ended, WaitFor};
 use super::place::{Place, Sent};
+use super::retry_id::SendId;
 use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::pieces::Answer;
@@ -86,13 +87,14 @@ impl Call {
 impl Client {
     /// Orders a transaction, and returns the result that its first participant gives, all within
     /// [`Options::timeout`](crate::Options::timeout). A service applies an id once for as long as it keeps results, and
-    /// a repeat returns the first result. The guide lists the cases in which a repeat also needs its retry token.
+    /// a repeat returns the first result. Take the id from [`Client::new_id`].
     ///
     /// # Errors
     /// If the transaction got no place, if the participant declined it or failed, or if its result did not come in
     /// time.
-    pub fn call(&mut self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Vec<u8>, CallError> {
-        self.call_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, None)?.into_result()
+    pub fn call(&mut self, id: impl SendId, participants: &[NodeId], data: &[u8]) -> Result<Vec<u8>, CallError> {
+        let (tx, token) = id.split();
+        self.call_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, token)?.into_result()
     }
 
     /// Like [`Client::call`], with the token from before the transaction's first attempt ([`Client::retry_token`]).
@@ -117,12 +119,13 @@ impl Client {
     /// [commit together](crate::Service::together), the call may have taken effect at the others.
     pub fn call_all(
         &mut self,
-        tx: TxId,
+        id: impl SendId,
         participants: &[NodeId],
         data: &[u8],
     ) -> Result<BTreeMap<NodeId, Vec<u8>>, CallError> {
         SendError::check(data)?;
-        let sent = self.run_request(&Ask { tx, participants, depth: 0, user: 0 }, data, None, WaitFor::AllResults)?;
+        let (tx, token) = id.split();
+        let sent = self.run_request(&Ask { tx, participants, depth: 0, user: 0 }, data, token, WaitFor::AllResults)?;
         Ok(split_results(&sent.into_result()?))
     }
 

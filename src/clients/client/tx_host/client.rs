@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+use ordain_os::fork::Owner;
 use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::{self, ClientSocket};
 use ordain_os::{clock, poll};
@@ -129,13 +130,13 @@ impl TurnResults {
 ///
 /// The first three fail with [`SendError`]. Their variants add a retry token or a history.
 ///
-/// You must give every transaction a unique id, and retry with the same id after [`OrderError::Deadline`]. The retry
-/// returns the same place, or [`OrderError::WindowExceeded`] once the servers can no longer tell. To retry through
-/// another client, as after a restart, save a [`RetryToken`] with the id. `docs/develop/clients.md` is the guide.
+/// Give every transaction an id from [`Client::new_id`], and retry with the same id after [`OrderError::Deadline`], also
+/// through another client. The retry returns the same place, or [`OrderError::WindowExceeded`] once the servers can no
+/// longer tell. `docs/develop/clients.md` is the guide.
 ///
 /// # One at a time
 /// ```
-/// use ordain::{Client, Cluster, NodeId, Options, TxId};
+/// use ordain::{Client, Cluster, NodeId, Options};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let local = ordain::LocalCluster::start(3)?;
@@ -143,7 +144,7 @@ impl TurnResults {
 /// // let addresses = vec!["10.0.0.1:7101".parse()?, "10.0.0.2:7101".parse()?, "10.0.0.3:7101".parse()?];
 /// // let identity = Identity::read("bank-3.key".as_ref())?;
 /// let mut client = Client::connect(Cluster::new(addresses, &identity), Options::default())?;
-/// let tx = TxId::new(*b"transaction 4711");
+/// let tx = client.new_id()?;
 /// let place = client.send(tx, &[NodeId::new(12), NodeId::new(30)], b"move 5 from a to b")?;
 /// assert_eq!(place.order.get(), 1);
 /// for part in place.parts() {
@@ -265,6 +266,8 @@ pub struct Client {
     /// How long the client has been trying to open a session, and up to when that is counted.
     unserved: Span,
     counted_until: LocalTime,
+    /// A forked child would number its requests as the parent does, and take the parent's places for its own.
+    pub(super) owner: Owner,
 }
 
 impl Client {
@@ -317,6 +320,7 @@ impl Client {
             refused_sends: RefusedSends::new(connector.warnings.clone()),
             unserved: Span::default(),
             counted_until: clock::monotonic(),
+            owner: Owner::claim(),
         })
     }
 
@@ -468,6 +472,7 @@ impl Client {
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
     pub fn drive(&mut self) -> io::Result<bool> {
+        self.check_not_forked()?;
         let more = self.receive()?;
         self.flush();
         Ok(more)
@@ -570,6 +575,7 @@ impl Client {
 
     /// Sends, waits for a datagram until `until` or the next deadline, and handles what has arrived.
     pub(super) fn turn(&mut self, until: LocalTime) -> io::Result<()> {
+        self.check_not_forked()?;
         self.flush();
         poll::readable(self.socket.plain().as_fd(), until.min(self.deadline()))?;
         self.receive()?;

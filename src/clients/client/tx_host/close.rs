@@ -32,6 +32,11 @@ impl Client {
         self.results.done.drain(..).collect()
     }
 
+    pub(super) fn check_not_forked(&self) -> std::io::Result<()> {
+        let text = "this client belongs to the parent process; open a new one after fork";
+        if self.owner.is_me() { Ok(()) } else { Err(std::io::Error::other(text)) }
+    }
+
     /// Waits for no more results, because nobody is left to collect them.
     pub(super) fn forget_calls(&mut self) {
         self.results.calls = Calls::default();
@@ -61,6 +66,10 @@ pub(super) fn failure(sent: Sent) -> Option<(TxId, SendError)> {
 /// Then it ends the sessions. To wait longer or not at all, or for the results, call [`Client::drain`] first.
 impl Drop for Client {
     fn drop(&mut self) {
+        if !self.owner.is_me() {
+            // The requests and the sessions are the parent's.
+            return;
+        }
         self.forget_calls();
         let lost: Vec<_> = self.drain(DROP_WAIT).into_iter().filter_map(failure).collect();
         self.report_lost(&lost);

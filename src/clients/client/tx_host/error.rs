@@ -131,7 +131,8 @@ pub enum OrderError {
     /// The request number was used for another transaction, so two clients share a session. Create a new client.
     RequestDiffers,
     /// The transaction already has a place, with other data, other participants or the same in another order. Either
-    /// its id is not unique, or it changed between attempts. Look it up with [`Reader::tx`](crate::Reader::tx).
+    /// its id is not unique, or it changed between attempts. Or another principal has sent it, and this one may not
+    /// read it or sends in order. Look it up with [`Reader::tx`](crate::Reader::tx).
     TxDiffers,
     /// The request is invalid. Abort the transaction: a retry would fail too.
     Malformed(Option<Fault>),
@@ -223,7 +224,8 @@ impl fmt::Display for OrderError {
             Self::TxDiffers => {
                 write!(
                     f,
-                    "this id was already used with other participants or another payload; new data needs a new id"
+                    "this id was already used with other participants or another payload, or by a key of another name; \
+                     new data needs a new id"
                 )
             }
             Self::Malformed(Some(fault)) => write!(f, "invalid request: {}", fault.text()),

@@ -6,9 +6,25 @@ use ordain_types::{LocalTime, TxId, mutate};
 
 use super::client::Client;
 use super::error::OrderError;
+use super::retry_id::RetryId;
 
 impl Client {
-    /// Gets a token for transactions that have not been attempted yet. Save it with their ids, and pass it to
+    /// Creates the id for a new transaction. Store it with the transaction, and pass it to every attempt: that makes
+    /// a retry safe from any client, however late. If the client has been idle, this takes a round trip to a server.
+    ///
+    /// # Errors
+    /// Why no server replied within the timeout.
+    pub fn new_id(&mut self) -> Result<RetryId, OrderError> {
+        self.retry_token().map(RetryId::random)
+    }
+
+    /// The tokens that this client keeps, each with its transaction.
+    #[doc(hidden)]
+    pub fn kept_tokens(&self) -> impl Iterator<Item = (TxId, RetryToken)> {
+        self.results.undecided.tokens.iter().map(|(tx, token)| (*tx, *token))
+    }
+
+    /// Gets a token for ids that you derive yourself, and have not attempted yet. Save it with their ids, and pass it to
     /// [`Client::send_with`] or [`Client::try_send_with`] for every attempt, including the first. If the client has
     /// been idle, this takes a round trip to a server.
     ///

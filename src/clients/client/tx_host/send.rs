@@ -7,11 +7,14 @@ use ordain_types::{NodeId, TxId};
 use super::client::Client;
 use super::open_calls::WaitFor;
 use super::place::{Place, Sent};
+use super::retry_id::SendId;
 use super::send_error::SendError;
 
 impl Client {
     /// Orders a transaction together with its data, and returns its certain place within
     /// [`Options::timeout`](crate::Options::timeout). Its participants get the data from the servers, by subscription.
+    ///
+    /// Take the id from [`Client::new_id`], and use it for every attempt.
     ///
     /// The data has at most 64,000 bytes, or less if the servers' `write.data_max` is lower. It is encrypted if the
     /// servers ask. The place lists no preceding transactions;
@@ -19,8 +22,9 @@ impl Client {
     ///
     /// # Errors
     /// After some errors the transaction may still have been ordered: see [`SendError::is_undecided`].
-    pub fn send(&mut self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
-        self.send_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, None)
+    pub fn send(&mut self, id: impl SendId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
+        let (tx, token) = id.split();
+        self.send_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, token)
     }
 
     /// Like [`Client::send`], with the token from before the transaction's first attempt ([`Client::retry_token`]).

@@ -110,7 +110,14 @@ impl Ledger {
         self.data.cursors.get(id.into()).map(|cursor| self.data.state(cursor))
     }
 
-    /// The same for the slowest cursor of a participant, or of the whole order.
+    /// A cursor's index among all, below [`CURSOR_SLOTS`](crate::CURSOR_SLOTS), and a hash of its id.
+    #[must_use]
+    pub fn cursor_slot(&self, id: CursorId) -> Option<(usize, u64)> {
+        let participant = id.participant().map_or(u64::MAX, |id| id.get().into());
+        Some((self.data.cursors.index(id).ok()?, crate::hash::data(participant, id.padded())))
+    }
+
+    /// The state of the slowest cursor of a participant, or of the whole order.
     #[must_use]
     pub fn slowest(&self, participant: Option<NodeId>) -> Option<BacklogState> {
         self.data.cursors.slowest(participant).map(|cursor| self.data.state(cursor))

@@ -155,12 +155,36 @@ fn retention_allows_for_long_data(bench: &mut Bench) -> bool {
     bench.ledger.data_limits().unwrap().retain_data == DataLimits::LEAST_WITH_LONG_DATA.retain_data
 }
 
+fn a_right_guess_of_another_senders_data_is_refused(bench: &mut Bench) -> bool {
+    let ids = SERVICE.get().to_le_bytes();
+    let mut send = |principal: u64| {
+        let entry = Entry {
+            ts: bench.wait(Span::millis(1)),
+            principal: ordain_types::Principal::new(principal),
+            session: SessionId { created: Timestamp::new(1), nonce: bench.ledger.delivered() },
+            request: RequestNo::new(1),
+            tx: TxId::new([7; 16]),
+            participants: Participants::new(&ids),
+        };
+        bench.ledger.judge(&entry, IdShare::ALL, b"yes")
+    };
+    assert!(matches!([send(1), send(1)], [DetailedOutcome::Numbered(_), DetailedOutcome::Repeated(_)]));
+    send(2) == DetailedOutcome::Refused(ordain_types::Refusal::TxDiffers.into())
+}
+
 #[test]
 fn each_switch_changes_its_own_rules_and_no_others() {
     type Probe = fn(&mut Bench) -> bool;
-    let switches =
-        [Features::ARCHIVE_FORMAT, Features::VOTES, Features::DROP_VOTERS, Features::IN_ORDER, Features::LONG_DATA];
-    let rules: [(&str, Features, Probe); 9] = [
+    let switches = [
+        Features::ARCHIVE_FORMAT,
+        Features::VOTES,
+        Features::DROP_VOTERS,
+        Features::IN_ORDER,
+        Features::LONG_DATA,
+        Features::LATEST,
+    ];
+    let rules: [(&str, Features, Probe); 10] = [
+        ("senders", Features::LATEST, a_right_guess_of_another_senders_data_is_refused),
         ("archives", Features::ARCHIVE_FORMAT, archives_relieve_backlogs),
         ("outages", Features::ARCHIVE_FORMAT, an_outage_drops_no_cursor),
         ("grace period", Features::ARCHIVE_FORMAT, a_full_backlog_waits_for_a_sign_of_life),
@@ -178,7 +202,7 @@ fn each_switch_changes_its_own_rules_and_no_others() {
             let mut bench = Bench::requiring(features);
             // The ledger passes through a snapshot, which must carry the switches.
             bench.ledger.move_into(bench.ledger.capacity, None);
-            assert_eq!(holds(&mut bench), features.has(needs), "{rule}, with the switches {combination:05b}");
+            assert_eq!(holds(&mut bench), features.has(needs), "{rule}, with the switches {combination:06b}");
         }
     }
 }

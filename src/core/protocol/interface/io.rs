@@ -154,6 +154,10 @@ pub trait Outbox<W> {
     fn confirm(&mut self, waiter: W, key: &RequestKey);
     /// Sends a refusal to a waiting client.
     fn refuse(&mut self, waiter: W, refused: &Refused);
+    /// Whether a principal may read a participant's transactions.
+    fn may_read(&self, _principal: Principal, _participant: ordain_types::NodeId) -> bool {
+        false
+    }
     /// Reports an event for the log.
     fn event(&mut self, event: Event);
     /// Whether this process may allocate the given number of additional bytes.

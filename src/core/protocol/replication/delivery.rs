@@ -29,6 +29,7 @@ use crate::requests::answer::{Answer, Finality};
 use crate::requests::control;
 use crate::requests::deadline_mode::Prediction;
 use crate::requests::in_flight::AnswerState;
+use crate::requests::other_senders::place_for_reader;
 use crate::state_transfer::receiver::Shortage;
 
 /// How the delivery of one frame has ended.
@@ -478,6 +479,7 @@ impl<W: Copy> Replica<W> {
         let was_provisional = waiting.told == AnswerState::Provisionally;
         let depth = waiting.depth;
         let share = waiting.share;
+        let (tx, body) = (waiting.tx, waiting.body);
         if was_provisional {
             if prediction == Prediction::Confirmed {
                 self.counters.confirmed += 1;
@@ -488,6 +490,12 @@ impl<W: Copy> Replica<W> {
             self.counters.corrected += 1;
             mutate!(WithholdCorrections in self.settings.mutation() => return count);
         }
+        let verdict = match verdict {
+            DetailedOutcome::Refused(why) => {
+                place_for_reader(&self.ledger, why, key, tx, body, out).map_or(verdict, DetailedOutcome::Repeated)
+            }
+            placed => placed,
+        };
         match verdict {
             DetailedOutcome::Numbered(order) | DetailedOutcome::Repeated(order) => {
                 let standing = if was_provisional { Finality::Corrected } else { Finality::Certain };

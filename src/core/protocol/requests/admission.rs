@@ -20,6 +20,7 @@ use super::answer::{Answer, Finality};
 use super::commands::WhoWaits;
 use super::digests::Digests;
 use super::in_flight::{AnswerState, RequestKey, Waiting};
+use super::other_senders::place_for_reader;
 use super::submission::Submission;
 use crate::interface::io::{Now, Outbox, Refused, Request};
 use crate::interface::settings::Settings;
@@ -318,6 +319,8 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) {
         let key = new.request.key();
+        let outcome = outcome
+            .or_else(|why| place_for_reader(&self.ledger, why, key, new.request.tx, new.digest(), out).ok_or(why));
         match outcome {
             Ok(order) => {
                 if !self.flow.may_repeat(now.local, key.principal, new.cost()) {
@@ -589,9 +592,10 @@ fn judge_retry_across_cut(ledger: &Ledger, new: &Submission<'_>, cut: OrderNo) -
 /// attempt may have been admitted while the sender had the right. Unless that can be ruled out, another refusal is
 /// borrowed that makes no such claim.
 fn why_forbidden(ledger: &Ledger, streams: &Streams, settings: &Settings, new: &Submission<'_>) -> Why {
-    let Request { tx, participants, .. } = new.request;
+    let Request { principal, tx, participants, .. } = new.request;
     let may_be_in_log = may_hold_untracked_attempt(streams, settings);
-    let may_be_ordered = has_forgotten_ids_after(ledger, new.since) || ledger.may_have(tx, participants, new.data);
+    let may_be_ordered =
+        has_forgotten_ids_after(ledger, new.since) || ledger.may_have(principal, tx, participants, new.data);
     if may_be_ordered {
         // On `window_exceeded`, a client gives up and reports the outcome as unknown. It is not told the order number,
         // because the transaction id may be another principal's.

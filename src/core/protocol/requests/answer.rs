@@ -60,7 +60,14 @@ impl<'a> Answer<'a> {
     #[must_use]
     #[inline]
     pub fn history(&self, part: Part) -> History<'a> {
-        let depth = usize::from(self.depth);
+        self.history_of_depth(part, self.depth)
+    }
+
+    /// The same to another depth.
+    #[must_use]
+    #[inline]
+    pub fn history_of_depth(&self, part: Part, depth: u8) -> History<'a> {
+        let depth = usize::from(depth);
         match self.overlay {
             Some(overlay) => overlay.history(self.ledger, part, depth),
             None => self.ledger.history(part, depth),

@@ -24,6 +24,7 @@ pub(crate) mod deadline_mode;
 pub mod digests;
 pub mod in_flight;
 pub mod long_data;
+pub(crate) mod other_senders;
 pub(crate) mod participant_expiry;
 mod provisional;
 pub(crate) mod reported_order;

@@ -51,6 +51,9 @@ impl Backlog {
     /// A show or a list whose id is less than this after the client's last may be taken for another attempt at that
     /// one.
     pub const IDS_APART: u32 = 8;
+    /// A subscriber's acknowledgement of 0 with this id *claims* the cursor. It is declined as [`Declined::Stale`] if
+    /// the server's previous claim of that cursor was another subscriber's.
+    pub const CLAIM_ID: u32 = u32::MAX;
     /// A client that has not measured the round trip waits at most this long for one server, and then asks the next.
     pub const TIMEOUT_MAX: Span = Span::secs(4);
 

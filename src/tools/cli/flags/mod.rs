@@ -20,6 +20,7 @@ use std::str::FromStr;
 use ordain_client::cluster::Cluster;
 use ordain_client::connector::Connector;
 use ordain_client::names::{Host, unspecified};
+use ordain_client::{RetryId, RetryToken, SendId};
 use ordain_hist::time::Time;
 use ordain_keys::{Identity, LOCAL};
 use ordain_os::resolver::Resolver;
@@ -44,7 +45,7 @@ pub struct Target {
     #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     pub config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
-    #[arg(long, value_name = "SECTION.KEY=VALUE", conflicts_with = "servers")]
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
     pub set: Vec<String>,
     /// Instead of --config: the client addresses of all servers, in the order of their ids. The default port is 7101
     /// [default without a configuration: $ORDAIN_SERVERS]
@@ -114,7 +115,8 @@ impl Target {
     pub(crate) fn selection(&self) -> Result<Selection, Error> {
         select(Given {
             config: self.config.as_deref(),
-            has_settings: !self.set.is_empty(),
+            // The settings of a load test describe no cluster, so they need no file.
+            has_settings: self.set.iter().any(|setting| !setting.trim().to_lowercase().starts_with("load.")),
             servers: &self.servers,
             key: self.key.clone(),
         })
@@ -137,7 +139,7 @@ impl Target {
                 let hosts: Vec<_> =
                     config.servers().iter().map(|server| (server.host.clone(), server.client_port)).collect();
                 if self.config.is_none() {
-                    warn_if_others_are_exported(&path, &hosts);
+                    compare_with_exported(&path, &hosts)?;
                 }
                 let connector = resolve(hosts, &identity, config.settings().wire.payload)?;
                 Ok((connector, Some(config)))
@@ -146,17 +148,19 @@ impl Target {
     }
 }
 
-/// Warns if `ORDAIN_SERVERS` lists other hosts than the configuration in use. The user may expect to reach those.
-fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
-    let Some(list) = exported_servers() else { return };
-    let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
-    if !is_same {
-        out::note(format_args!(
-            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers. To use the \
-             servers in that variable, pass --servers \"${SERVERS_VARIABLE}\"",
-            config.display()
-        ));
+/// Fails if `ORDAIN_SERVERS` lists other hosts than a configuration that no flag has named. A user who expects to reach
+/// a test cluster would otherwise write to this one, and with its cluster key.
+fn compare_with_exported(config: &Path, hosts: &[(String, u16)]) -> Result<(), Error> {
+    let Some(list) = exported_servers() else { return Ok(()) };
+    if listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts) {
+        return Ok(());
     }
+    Err(Error::usage(format!(
+        "{SERVERS_VARIABLE} and {} list different servers, so it is unclear which cluster you mean; pass either \
+         --servers \"${SERVERS_VARIABLE}\" or --config {}",
+        config.display(),
+        out::quoted(&config)
+    )))
 }
 
 /// The hosts and ports in the flag or variable `origin`.
@@ -347,11 +351,19 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
 /// # Errors
 /// A message that says what is allowed.
 pub fn tx_id(text: &str) -> Result<TxId, String> {
+    id_and_token(text).map(|(tx, _)| tx)
+}
+
+/// A transaction's id, and its retry token if the id is from `new_id`.
+pub(crate) fn id_and_token(text: &str) -> Result<(TxId, Option<RetryToken>), String> {
     let digits = typed::value(text);
+    if digits.starts_with(RetryId::PREFIX) {
+        return digits.parse::<RetryId>().map(SendId::split).map_err(|error| error.to_string());
+    }
     let parts: Vec<usize> = digits.split('-').map(str::len).collect();
     let digits = if parts == [8, 4, 4, 4, 12] { digits.replace('-', "") } else { digits.to_owned() };
     let allowed = || "a transaction id has 32 hexadecimal digits; a UUID with hyphens is also accepted".to_owned();
-    hex::array(&digits).map(TxId::new).ok_or_else(allowed)
+    hex::array(&digits).map(|bytes| (TxId::new(bytes), None)).ok_or_else(allowed)
 }
 
 /// How a time is written.

@@ -30,6 +30,11 @@ pub(crate) enum Selection {
 
 pub(super) fn select(given: Given<'_>) -> Result<Selection, Error> {
     if !given.servers.is_empty() {
+        if given.has_settings {
+            return Err(Error::usage(
+                "--set cannot be used with --servers, because it overrides a setting of the configuration; use --config",
+            ));
+        }
         return with_key("--servers", given.servers.to_vec(), given.key);
     }
     let error = match locate(given.config) {

@@ -120,7 +120,7 @@ impl<H: Host> Follower<H> {
             host,
             machine: Machine::new(settings, now),
             recorder: Recorder::open(files, settings.file_size(), ordain_client::seed())?,
-            tasks: TaskContext { connector, folder, settings },
+            tasks: TaskContext { connector: connector.sharing_cursors(), folder, settings },
             verifier: Verifier::new(now, settings.verify_every),
             marker,
             outdated: Vec::new(),

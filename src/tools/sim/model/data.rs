@@ -131,6 +131,7 @@ pub(crate) struct Data {
     pub(crate) is_extended: bool,
     is_archiving: bool,
     pub(crate) has_long_data: bool,
+    pub(super) keeps_senders_apart: bool,
     /// The timestamp of the last entry that has shown service, and the outages so far.
     served_at: u64,
     paused: u64,
@@ -383,8 +384,10 @@ impl Model {
                 self.apply_offers();
             }
         }
+        let requires = |feature| ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(feature));
         let data = &mut self.data;
-        let extends = ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(Features::ARCHIVE_FORMAT));
+        data.keeps_senders_apart |= requires(Features::LATEST);
+        let extends = requires(Features::ARCHIVE_FORMAT);
         if !extends || data.is_extended {
             return;
         }

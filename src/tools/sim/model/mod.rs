@@ -429,7 +429,9 @@ impl Model {
     fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Expected {
         let earlier_place = self.by_tx.get(&body.tx.bytes()).copied();
         if let Some(order) = earlier_place.filter(|order| *order >= self.retained_from()) {
-            let same = self.record(order).is_some_and(|record| record.body == *body);
+            let is_foreign =
+                |record: &Record| self.data.keeps_senders_apart && record.sender.is_some_and(|it| it != principal);
+            let same = self.record(order).is_some_and(|record| record.body == *body && !is_foreign(record));
             return if same { Expected::Repeated(order) } else { Expected::Refused(Refusal::TxDiffers) };
         }
         if self.is_too_late(earlier_place) {

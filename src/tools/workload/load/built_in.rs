@@ -77,7 +77,8 @@ impl BuiltIn {
             // A page beyond the end is empty, but tells the sequence's next number.
             let end = reader.page(Lookup::Participant(id, ParticipantSeq::new(u64::MAX)), 1, &mut Vec::new())?;
             let last = Position::new(reader.instance(), ParticipantSeq::new(end.next.saturating_sub(1)));
-            let feed = connector.subscribe(Some(id), last.into())?;
+            // Loads with one key have the same participants.
+            let feed = connector.clone().sharing_cursors().subscribe(Some(id), last.into())?;
             let responder = if *workload == Workload::Calls { Some(connector.outcomes(Some(id))?) } else { None };
             participants.push(Participant { id, feed, responder });
         }
@@ -115,15 +116,25 @@ struct Participant {
     responder: Option<Outcomes>,
 }
 
+impl Drop for Participant {
+    fn drop(&mut self) {
+        // Nothing would confirm its acknowledgement.
+        self.feed.abandon();
+    }
+}
+
 impl Participant {
     fn next_batch(&mut self, connector: &Connector) -> Result<Batch, SubscriptionError> {
         match self.feed.next_batch(BATCH_MAX, NO_WAIT) {
             // The load has outrun it. What it has missed counts as not read, and a lower rate may follow.
             Err(SubscriptionError::Gone { .. }) => {
                 let may_skip = true;
+                self.feed.abandon();
                 self.feed = Subscription::open_with(connector, Some(self.id), self.feed.position(), None, may_skip)?;
                 self.feed.next_batch(BATCH_MAX, NO_WAIT)
             }
+            // It acknowledges as a real participant does, but is not registered, so that a load leaves nothing behind.
+            Err(SubscriptionError::NoCursor(_) | SubscriptionError::CursorNameNeeded(_)) => self.next_batch(connector),
             batch => batch,
         }
     }

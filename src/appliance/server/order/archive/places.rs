@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use ordain_types::{Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Timestamp, TxId, mutate};
+use ordain_types::{Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Timestamp, TxId, mutate};
 use ordain_wire::transaction::TransactionView;
 
 const PLACES_MAX: usize = 128;
@@ -47,6 +47,7 @@ pub(super) struct ArchivedPlace {
     pub(super) order: OrderNo,
     pub(super) ts: Timestamp,
     pub(super) contents: Contents,
+    pub(super) sender: Option<Principal>,
     /// The first `count` are used.
     parts: [(NodeId, ParticipantSeq); PARTICIPANTS_MAX],
     count: usize,
@@ -59,7 +60,8 @@ impl ArchivedPlace {
             *unused = part;
         }
         let contents = Contents::of(transaction.tx, transaction.parts().map(|(id, _)| id), transaction.data);
-        Self { order: transaction.order, ts: transaction.ts, contents, parts, count: transaction.parts().len() }
+        let TransactionView { order, ts, sender, .. } = *transaction;
+        Self { order, ts, contents, sender, parts, count: transaction.parts().len() }
     }
 
     /// Its participants and their sequence numbers.

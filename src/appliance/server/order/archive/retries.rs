@@ -26,11 +26,13 @@ use ordain_wire::transaction::TransactionView;
 
 use super::cache::{Cache, Search, Unread};
 use super::places::{ArchivedPlace, Contents, FoundPlaces, Query};
+use crate::config::acl::Allowed;
 use crate::messages::RequestSlot;
 use crate::order::archive::Archive;
 use crate::order::readiness::Readiness;
 use crate::order::uploads::LongData;
 use crate::order::{Out, Waiter, runs};
+use crate::rights::Right;
 
 const PER_CHUNK: usize = 32;
 /// Further room in the queue, for retries whose places were found before.
@@ -100,8 +102,12 @@ impl Waiting {
         }
     }
 
-    fn is_copy_of(&self, archived: &ArchivedPlace) -> bool {
-        self.contents == archived.contents
+    /// R-SENDER: another sender's transaction counts as different, unless this principal may read it anyway.
+    fn is_copy_of(&self, archived: &ArchivedPlace, readers: &Allowed) -> bool {
+        let principal = self.slot.reply.principal;
+        let may_know = archived.sender.is_none_or(|sender| sender == principal)
+            || archived.parts().iter().any(|(id, _)| readers.names(principal, *id));
+        may_know && self.contents == archived.contents
     }
 
     /// Takes the address, token and deadline of a newer attempt, and keeps the progress that still holds.
@@ -162,14 +168,14 @@ impl LateRetries {
 
     /// Whether a retry may skip the queue, because it can be answered at once: its place was found before, its session
     /// needs no entry, and it need not keep its sender's order.
-    fn needs_no_turn(&self, ledger: &Ledger, retry: &Waiting) -> bool {
+    fn needs_no_turn(&self, ledger: &Ledger, retry: &Waiting, readers: &Allowed) -> bool {
         let key = retry.key();
         let needs_entry = ledger.in_session(key.principal, key.session, key.request) == InSession::Open;
         if needs_entry {
             return false;
         }
         let Some(found) = self.found.get(retry.query()) else { return false };
-        retry.is_copy_of(found) && !retry.slot.request().is_in_order()
+        retry.is_copy_of(found, readers) && !retry.slot.request().is_in_order()
     }
 
     /// How many retries may wait for their turn. The rest of the queue is for those that need none.
@@ -277,7 +283,9 @@ impl Out {
         if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == key) {
             known.replace_by_repeat(new);
             self.turn_away_without_quorum(replica, now, key, waiter);
-        } else if late.needs_no_turn(replica.ledger(), &new) && late.waiting.len() < late.waiting.capacity() {
+        } else if late.needs_no_turn(replica.ledger(), &new, self.guard.rights.to(Right::Read))
+            && late.waiting.len() < late.waiting.capacity()
+        {
             late.waiting.push_front(new);
         } else if late.has_room_for(request.principal) {
             late.waiting.push_back(new);
@@ -415,7 +423,7 @@ impl Archive {
             Search::Absent { through } => Finding::Absent(through.max(retry.after)),
             Search::Found(found) => {
                 place = Some(found);
-                let is_same = retry.is_copy_of(found);
+                let is_same = retry.is_copy_of(found, out.guard.rights.to(Right::Read));
                 judge_match(Match { order: found.order, is_same }, retry.slot.since, retry.slot.cut(), in_ledger)
             }
         };

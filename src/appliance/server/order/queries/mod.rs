@@ -47,6 +47,7 @@ use crate::rights::denials::{Denials, Why};
 
 mod archived;
 mod backup;
+pub(crate) mod claims;
 mod history;
 mod pages;
 mod past_the_end;

@@ -11,7 +11,7 @@ use ordain_types::LocalTime;
 
 use super::waiting::{CHECK_EVERY, Check, duration, lock};
 use crate::error::{Code, Error, Result};
-use crate::guarded::{Guarded, Owner};
+use crate::guarded::{Guarded, Owner, check_not_forked};
 
 /// A reader or a registry that threads share.
 pub struct Exclusive<T> {
@@ -60,7 +60,7 @@ impl Limits {
     /// Why the call must end now, apart from signals.
     fn reason_to_end(&self) -> Option<Error> {
         // A signal handler may have forked during this call.
-        if let Err(forked) = self.owner.check_not_forked() {
+        if let Err(forked) = check_not_forked(&self.owner) {
             return Some(forked);
         }
         // Relaxed: the store in `close` publishes nothing else.
@@ -87,12 +87,12 @@ impl<T> Exclusive<T> {
     /// Shares what `open` returns. The time that a call spends behind others counts towards `timeout`.
     pub fn open(timeout: Span, open: impl FnOnce() -> Result<T>) -> Result<Self> {
         let state = Mutex::new(State { object: Some(Guarded::open(open)?), line: VecDeque::new(), tickets: 0 });
-        Ok(Self { state, changed: Condvar::new(), is_closed: Arc::default(), timeout, owner: Arc::new(Owner::new()) })
+        Ok(Self { state, changed: Condvar::new(), is_closed: Arc::default(), timeout, owner: Arc::new(Owner::claim()) })
     }
 
     /// Waits for its turn, and calls the object.
     pub fn call<R>(&self, check_signals: Check, call: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
-        self.owner.check_not_forked()?;
+        check_not_forked(&self.owner)?;
         let mut limits = Limits {
             owner: Arc::clone(&self.owner),
             is_closed: Arc::clone(&self.is_closed),
@@ -105,7 +105,7 @@ impl<T> Exclusive<T> {
         let result = poll::interruptible(must_end, || object.with(call));
         replace_running(outer);
         // A signal handler may have forked meanwhile, and copied the lock while another thread held it.
-        self.owner.check_not_forked()?;
+        check_not_forked(&self.owner)?;
         let mut state = lock(&self.state);
         // Relaxed: `close` takes the lock after its store, so one of the two drops the object.
         if self.is_closed.load(Ordering::Relaxed) {
@@ -136,7 +136,7 @@ impl<T> Exclusive<T> {
             // The check runs signal handlers, which may use this object.
             drop(slept.unwrap_or_else(PoisonError::into_inner));
             waited = limits.check_may_go_on();
-            self.owner.check_not_forked()?;
+            check_not_forked(&self.owner)?;
             state = lock(&self.state);
         }
         state.line.retain(|other| *other != ticket);
@@ -147,7 +147,7 @@ impl<T> Exclusive<T> {
 
     /// Closes the object. Calls that wait fail with [`Code::Closed`].
     pub fn close(&self) {
-        if self.owner.check_not_forked().is_ok() {
+        if check_not_forked(&self.owner).is_ok() {
             self.is_closed.store(true, Ordering::Relaxed);
             lock(&self.state).object = None;
         }

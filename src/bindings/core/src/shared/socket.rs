@@ -17,7 +17,7 @@ use ordain_types::LocalTime;
 
 use super::waiting::{CHECK_EVERY, Check, duration, lock};
 use crate::error::{Error, Result};
-use crate::guarded::{Guarded, Owner};
+use crate::guarded::{Guarded, Owner, check_not_forked};
 
 /// How often the background thread looks for work that no caller drives.
 const TICK: Span = Span::millis(10);
@@ -104,11 +104,11 @@ impl<T: Driven> Shared<T> {
             attended: LocalTime::default(),
             background: None,
         });
-        Ok(Self { inner: Arc::new(Inner { state, changed: Condvar::new() }), owner: Owner::new() })
+        Ok(Self { inner: Arc::new(Inner { state, changed: Condvar::new() }), owner: Owner::claim() })
     }
 
     fn lock(&self) -> Result<MutexGuard<'_, State<T>>> {
-        self.owner.check_not_forked()?;
+        check_not_forked(&self.owner)?;
         Ok(lock(&self.inner.state))
     }
 

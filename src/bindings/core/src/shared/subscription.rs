@@ -8,7 +8,7 @@ use ordain_types::LocalTime;
 use super::socket::{Driven, Shared, Turn};
 use super::waiting::Check;
 use super::warnings;
-use crate::error::{Error, Result};
+use crate::error::{Code, Error, Result};
 
 /// A transaction that comes this soon after opening saves the program an empty batch.
 const ACK_DUE_AFTER: Span = Span::secs(1);
@@ -73,10 +73,19 @@ impl SharedSubscription {
 
     /// Ends the calls that wait. Then waits at most `wait` for the last acknowledgement, and warns if it is
     /// unconfirmed.
-    pub fn close(&self, wait: Span) {
-        let Ok(Some(subscription)) = self.shared.close(|subscription| Ok(subscription.take())) else { return };
-        if let Err(error) = crate::catch(|| Ok(subscription.close(wait)?)) {
-            warnings::push(&error.text);
+    ///
+    /// # Errors
+    /// If the cursor is missing, forbidden or shared, and no call has said so. A short program makes no further call.
+    pub fn close(&self, wait: Span) -> Result<()> {
+        let Ok(Some(subscription)) = self.shared.close(|subscription| Ok(subscription.take())) else { return Ok(()) };
+        let is_told = subscription.has_reported_refusal();
+        match crate::catch(|| Ok(subscription.close(wait)?)) {
+            Err(error) if !is_told && matches!(error.code, Code::Gone | Code::Forbidden | Code::Refused) => {
+                return Err(error);
+            }
+            Err(error) => warnings::push(&error.text),
+            Ok(()) => {}
         }
+        Ok(())
     }
 }

@@ -1,6 +1,5 @@
 import os
 import sys
-import uuid
 
 import ordain
 from logic import execute, tables
@@ -12,6 +11,6 @@ match sys.argv[1:]:
     case "call", *commands:
         with ordain.Client(*CLUSTER, timeout=60) as client:
             for command in commands:
-                print(client.call(uuid.uuid4(), [7], command.encode()).decode())
+                print(client.call(client.new_id(), [7], command.encode()).decode())
     case _:
         sys.exit("usage: service.py replica NAME, or service.py call COMMAND...")

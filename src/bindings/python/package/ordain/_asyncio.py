@@ -15,7 +15,7 @@ from ._blocking import ACK_WAIT, Client, Subscription
 from ._errors import OrdainError, closed, timed_out
 from ._fork import PerProcess
 from ._native import Batch, Place, Transaction
-from ._types import START, Backlog, Cursor, Data, KeyFile, Position, Servers, WaitFor
+from ._types import Backlog, Cursor, Data, Id, KeyFile, Position, Servers, WaitFor
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def _time_out(future: "asyncio.Future[Any]") -> None:
         future.set_exception(timed_out())
 
 
-def _named(transactions: list[UUID]) -> str:
+def _named(transactions: list[Id]) -> str:
     return ", ".join(tx.hex if isinstance(tx, UUID) else repr(tx) for tx in transactions[:_NAMED_MAX])
 
 
@@ -72,7 +72,7 @@ class _Unsent(NamedTuple):
     """A request that waits for room."""
 
     future: "asyncio.Future[Any]"
-    tx: UUID
+    tx: Id
     deadline: float
     offer: Callable[[], bool]
     """Submits it, and returns whether there was room."""
@@ -109,7 +109,7 @@ class AsyncClient(PerProcess):
     def _begin(self) -> None:
         self._fd = -1
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._in_flight: dict[asyncio.Future[Any], UUID] = {}
+        self._in_flight: dict[asyncio.Future[Any], Id] = {}
         self._unsent: deque[_Unsent] = deque()
         # The loops of two threads may find the client free at the same time.
         self._attaching = threading.Lock()
@@ -140,7 +140,7 @@ class AsyncClient(PerProcess):
 
     async def send(
         self,
-        tx: UUID,
+        tx: Id,
         participants: Iterable[int],
         data: Data = b"",
         *,
@@ -152,7 +152,7 @@ class AsyncClient(PerProcess):
         return place
 
     async def call(
-        self, tx: UUID, participants: Iterable[int], data: Data = b"", *, retry_token: str | None = None
+        self, tx: Id, participants: Iterable[int], data: Data = b"", *, retry_token: str | None = None
     ) -> bytes:
         """Orders a transaction, and returns the result that its first participant gives, all within the timeout.
 
@@ -162,14 +162,14 @@ class AsyncClient(PerProcess):
         return result
 
     async def call_all(
-        self, tx: UUID, participants: Iterable[int], data: Data = b"", *, retry_token: str | None = None
+        self, tx: Id, participants: Iterable[int], data: Data = b"", *, retry_token: str | None = None
     ) -> dict[int, bytes]:
         """Like `call`, but returns the result of each participant, by its id."""
         joined = await self._submit(tx, participants, data, 0, retry_token, WaitFor.ALL_RESULTS)
         return self._native._split_results(joined)
 
     async def order(
-        self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
+        self, tx: Id, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
     ) -> Place:
         """Orders a transaction without data. Its place lists `history` predecessors for each participant."""
         return await self.send(tx, participants, history=history, retry_token=retry_token)
@@ -185,8 +185,12 @@ class AsyncClient(PerProcess):
         """With `in_order`, goes on after a failure. Await all earlier calls first. Returns whether it had stopped."""
         return self._native.resume()
 
+    async def new_id(self) -> str:
+        """See `Client.new_id`."""
+        return self._native._id_with(await self.retry_token())
+
     async def retry_token(self) -> str:
-        """A token for transactions that have not been attempted yet. It makes their retries safe, however late."""
+        """A token for UUIDs that you derive yourself, and have not attempted yet. It makes their retries safe."""
         return await self._until(self._native._try_retry_token)
 
     def instance(self) -> int:
@@ -212,7 +216,7 @@ class AsyncClient(PerProcess):
         _call_in(self._loop, lambda: self._end(_CLOSE_WAIT_BLOCKING, closed(may_have_place=True)))
 
     async def _submit(
-        self, tx: UUID, ids: Iterable[int], data: Data, history: int, token: str | None, wait_for: WaitFor
+        self, tx: Id, ids: Iterable[int], data: Data, history: int, token: str | None, wait_for: WaitFor
     ) -> Any:
         loop = self._attach()
         future = loop.create_future()
@@ -246,7 +250,7 @@ class AsyncClient(PerProcess):
             self._keep_token(tx, sent_with)
             raise
 
-    def _keep_token(self, tx: UUID, token: str | None) -> None:
+    def _keep_token(self, tx: Id, token: str | None) -> None:
         """The program will not learn how a request has ended, so its repeat must not get a second place."""
         if token is not None:
             # A closed client makes no repeat.
@@ -343,7 +347,7 @@ class AsyncClient(PerProcess):
             self._end(0, error)
 
     def _complete(self, outcomes: list[Any]) -> None:
-        unheard: list[UUID] = []
+        unheard: list[Id] = []
         cause = None
         for outcome in outcomes:
             future: asyncio.Future[Any] = outcome.user
@@ -409,7 +413,7 @@ class AsyncSubscription(PerProcess):
         servers: Servers,
         key: KeyFile,
         participant: int | None,
-        position: Position | str = START,
+        position: Position | str | None = None,
         *,
         instance: int | None = None,
         silence_limit: float | None = None,
@@ -477,7 +481,7 @@ class AsyncSubscription(PerProcess):
             _call_in(self._loop, lambda: _wake(self._waiter))
 
     def is_acked(self) -> bool:
-        """Whether the servers have confirmed the last acknowledgement, or the participant is not registered."""
+        """Whether the servers have confirmed the last acknowledgement."""
         return self._native.is_acked()
 
     def silence(self) -> float:
@@ -521,7 +525,7 @@ class AsyncReader:
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
-    async def tx(self, tx: UUID) -> Transaction | None:
+    async def tx(self, tx: Id) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
         return await self._worker.call(self._native.tx, tx)
 

@@ -2,32 +2,27 @@
 
 import atexit
 import contextlib
-import itertools
+import logging
 import multiprocessing.util
-import os
-import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
-from uuid import UUID
+from typing import TYPE_CHECKING
 
 from . import _fresh, _native
-from ._errors import OrdainError, OutOfTurnError, forked
+from ._errors import OrdainError
+from ._lists import Lists, Transactions
 from ._native import Batch, Outcome, Place, Reply
-from ._types import START, Data, KeyFile, Position, Servers, WaitFor
+from ._types import Id, KeyFile, Position, Servers, WaitFor
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-# `send_many` lets transactions share datagrams for at most this many seconds.
-_LINGER = 0.001
 # A wait of more seconds than this counts as endless.
 _LONG_WAIT = 60
 # How long closing waits for the last acknowledgement.
 ACK_WAIT = 2.0
-# Channel 0 is that of `submit`.
-_channels = itertools.count(1)
+_log = logging.getLogger("ordain")
 _open: "weakref.WeakValueDictionary[int, Client | Subscription]" = weakref.WeakValueDictionary()
 
 
@@ -81,16 +76,47 @@ class Client(_native.Client, _Closing):
 
         With `in_order`, transactions are ordered as they are sent. If one fails, so do all behind it, until `resume`.
         """
-        # The channel of each thread's latest `send_many`.
-        self._latest = threading.local()
-        self._in_order = in_order
+        self._lists = Lists(is_client_in_order=in_order)
         _open[id(self)] = self
 
     def __del__(self) -> None:
-        super().close()
+        self._close_all(None)
+
+    def __exit__(self, *raised: object) -> None:
+        """Like `close`, but also raises the first failure of a `submit` whose outcome was not collected."""
+        failure = next((outcome.error for outcome in self.close() if outcome.error), None)
+        if failure and not any(raised):
+            raise failure
+
+    def close(self, timeout: float | None = None) -> list[Outcome]:
+        """Waits for what is in flight: by default for the client's timeout, but at most 5 s. It gives up the rest.
+
+        Returns the outcomes of `submit` that were not collected, and logs a warning if any of them is an error. Raises
+        the first failure of a `send_many` whose outcomes were not read.
+        """
+        try:
+            missed = self._lists.settle()
+        finally:
+            outcomes = self._close_all(timeout)
+        if missed:
+            raise missed
+        return outcomes
+
+    def _close_all(self, timeout: float | None) -> list[Outcome]:
+        outcomes = super().close(timeout)
+        for lane in self._lists.lanes():
+            lane.close(timeout)
+        return outcomes
+
+    def _finish(self) -> None:
+        if missed := self._lists.settle():
+            _log.error("the program ends without having read that a list of transactions has failed: %s", missed)
+        super()._finish()
+        for lane in self._lists.lanes():
+            lane._finish()
 
     def order(
-        self, tx: UUID, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
+        self, tx: Id, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
     ) -> Place:
         """Orders a transaction without data. Its place lists `history` predecessors for each participant."""
         return self.send(tx, participants, history=history, retry_token=retry_token)
@@ -123,77 +149,26 @@ class Client(_native.Client, _Closing):
         """
         _fresh.wait_applied(self, participant, db, timeout)
 
-    def send_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Outcome]:
-        """Keeps as many transactions in flight as there is room for, and yields their outcomes as they come.
+    def send_many(self, transactions: Transactions, *, in_order: bool = True) -> Iterator[Outcome]:
+        """Sends many transactions with as many in flight as there is room for, and returns their outcomes.
 
-        It is a generator: it sends nothing unless you iterate over it.
+        They are ordered as they are listed. So if one fails, those in flight behind it fail too, and if any are still
+        unsent, `OutOfTurnError` is raised after the outcomes, with that failure as its `__cause__`. With
+        `in_order=False` they are independent, and may get any order, unless the whole client is `in_order`.
 
-        Transactions get any order, unless the client is `in_order`. Then a failure is yielded, as are those in flight
-        behind it. If any are still unsent, `OutOfTurnError` is raised, with that failure as its `__cause__`.
+        A list, or anything else with a length, is sent before this returns. A generator is read as you read the
+        outcomes, and if you leave that loop early, the rest stays in the generator. If you never begin to read, it is
+        sent when you drop the result or close the client.
 
-        `user` is a transaction's index. If one is invalid or finds no room in time, or
-        `transactions` raises, the outcomes of all before it are yielded first. If you leave the loop early, those in
-        flight go on, and this thread's next call discards their outcomes.
+        A failure that you have not read is raised by the next `send_many`, or by `close`. An outcome's `user` is its
+        transaction's index. If a transaction is invalid or finds no room in time, or `transactions` raises, that error
+        comes after the outcomes of all before it.
         """
-        return self._many(transactions, next(_channels), WaitFor.PLACE)
+        return self._lists.send(self, transactions, WaitFor.PLACE, in_order)
 
-    def call_many(self, transactions: Iterable[tuple[UUID, Iterable[int], Data]]) -> Iterator[Reply]:
-        """Like `send_many`, for calls: each is yielded once its first participant has given its result."""
-        return self._many(transactions, next(_channels), WaitFor.RESULT)
-
-    def _many(
-        self, transactions: Iterable[tuple[UUID, Iterable[int], Data]], channel: int, wait_for: WaitFor
-    ) -> Iterator[Any]:
-        latest = vars(self._latest)
-        latest["channel"] = channel
-        pending = 0
-        due = 0.0
-        failure: OrdainError | None = None
-
-        pid = os.getpid()
-
-        def check_process() -> None:
-            """A child would wait for its parent's outcomes for ever, and send the rest a second time."""
-            if os.getpid() != pid:
-                raise forked()
-
-        def collect(timeout: float | None) -> Iterator[Any]:
-            nonlocal pending, due, failure
-            check_process()
-            outcomes = self._poll(channel, timeout)
-            pending -= len(outcomes)
-            if self._in_order and failure is None:
-                # A call that has a place stops nothing.
-                failure = next((it.error for it in outcomes if it.error and not getattr(it, "place", None)), None)
-            yield from outcomes
-            check_process()
-            due = time.monotonic() + _LINGER
-            if latest["channel"] != channel:
-                pending = 0
-                raise RuntimeError("a later send_many has discarded the outcomes of this one; use one at a time")
-
-        # Looked up once: the interpreter takes most of a transaction's time.
-        submit = self._submit_to
-        now = time.monotonic
-        sequences = (tuple, list)
-        try:
-            for index, (tx, ids, data) in enumerate(transactions):
-                participants = ids if isinstance(ids, sequences) else list(ids)
-                while not submit(channel, tx, participants, data, None, None, index, wait_for, not pending):
-                    yield from collect(0.05)
-                pending += 1
-                if now() >= due:
-                    yield from collect(0)
-            while pending:
-                yield from collect(None)
-        except Exception as error:
-            while pending:
-                yield from collect(None)
-            if failure and isinstance(error, OutOfTurnError):
-                raise error from failure
-            raise
-        finally:
-            self._abandon(channel)
+    def call_many(self, transactions: Transactions, *, in_order: bool = True) -> Iterator[Reply]:
+        """Like `send_many`, for calls: each ends once its first participant has given its result."""
+        return self._lists.send(self, transactions, WaitFor.RESULT, in_order)
 
 
 class Subscription(_native.Subscription, _Closing):
@@ -206,7 +181,7 @@ class Subscription(_native.Subscription, _Closing):
         servers: Servers,
         key: KeyFile,
         participant: int | None,
-        position: Position | str = START,
+        position: Position | str | None = None,
         *,
         instance: int | None = None,
         silence_limit: float | None = None,
@@ -215,8 +190,9 @@ class Subscription(_native.Subscription, _Closing):
     ) -> "Self":
         """A `participant` of None reads the whole order. After `silence_limit` seconds without service, waits raise.
 
-        Acknowledgements move the cursor with the name `cursor`. With `behind`, only transactions that the standby of
-        that name has stored are returned.
+        Acknowledgements move the cursor with the name `cursor`, and are an error if it does not exist. Without a
+        `position`, reading goes on after the last of them, or from the start if the participant has no cursor. With
+        `behind`, only transactions that the standby of that name has stored are returned.
         """
         self = super().__new__(
             cls,
@@ -233,14 +209,21 @@ class Subscription(_native.Subscription, _Closing):
         return self
 
     def __del__(self) -> None:
-        super().close()
+        self._close_or_log(ACK_WAIT)
+
+    def _close_or_log(self, timeout: float) -> None:
+        """For callers that cannot raise."""
+        try:
+            super().close(timeout)
+        except OrdainError as error:
+            _log.error("%s", error)
 
     def _finish(self) -> None:
         deadline = time.monotonic() + ACK_WAIT
         with contextlib.suppress(OrdainError):
             while not self.is_acked():
                 if time.monotonic() >= deadline:
-                    super().close(0)
+                    self._close_or_log(0)
                 time.sleep(0.005)
 
     def next_batch(self, most: int = 1000, *, timeout: float | None = None) -> Batch:

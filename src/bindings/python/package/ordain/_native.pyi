@@ -5,7 +5,7 @@ from uuid import UUID
 from typing_extensions import Self
 
 from ._errors import OrdainError
-from ._types import Backlog, Cursor, Data, KeyFile, Part, Position, Question, Servers
+from ._types import Backlog, Cursor, Data, Id, KeyFile, Part, Position, Question, Servers
 
 def principal(name: str) -> int:
     """The `sender` of the transactions that are sent with the key of this name."""
@@ -122,7 +122,7 @@ class Client:
         """`in_flight_max` is 1,024 by default."""
     def send(
         self,
-        tx: UUID,
+        tx: Id,
         participants: Iterable[int],
         data: Data | None = None,
         *,
@@ -131,21 +131,21 @@ class Client:
     ) -> Place:
         """Orders a transaction with up to 64,000 bytes of data, and waits for its place."""
     def call(
-        self, tx: UUID, participants: Iterable[int], data: Data | None = None, *, retry_token: str | None = None
+        self, tx: Id, participants: Iterable[int], data: Data | None = None, *, retry_token: str | None = None
     ) -> bytes:
         """Orders a transaction, and waits for the result that its first participant gives, all within the timeout.
 
         A repeat with the same id is not applied again, and returns the same result.
         """
     def call_all(
-        self, tx: UUID, participants: Iterable[int], data: Data | None = None, *, retry_token: str | None = None
+        self, tx: Id, participants: Iterable[int], data: Data | None = None, *, retry_token: str | None = None
     ) -> dict[int, bytes]:
         """Like `call`, but returns the result of each participant, by its id."""
     @staticmethod
     def _split_results(joined: bytes) -> dict[int, bytes]: ...
     def submit(
         self,
-        tx: UUID,
+        tx: Id,
         participants: Iterable[int],
         data: Data | None = None,
         *,
@@ -159,8 +159,19 @@ class Client:
     def resume(self) -> bool:
         """With `in_order`, goes on after a failure. Collect all outcomes first. Returns whether it had stopped."""
     def _stop(self) -> None: ...
+    def new_id(self) -> str:
+        """The id for a new transaction, as text of at most 127 characters.
+
+        Store it with the transaction, and use it for every attempt. That makes a retry safe however late it comes,
+        also through another client. Places and transactions show only its first part, as a UUID.
+        """
+    @staticmethod
+    def _id_with(token: str) -> str: ...
+    def _open_lane(self) -> Client: ...
+    def _is_idle(self) -> bool: ...
+    def _pass_tokens_to(self, other: Client, only: Id | None) -> None: ...
     def retry_token(self) -> str:
-        """A token for transactions that have not been attempted yet. It makes their retries safe, however late."""
+        """A token for UUIDs that you derive yourself, and have not attempted yet. It makes their retries safe."""
     def fileno(self) -> int: ...
     def sleep_max(self) -> float | None:
         """How long an event loop may wait for `fileno` before the next `poll`."""
@@ -174,7 +185,7 @@ class Client:
     def _submit_to(
         self,
         channel: int,
-        tx: UUID,
+        tx: Id,
         participants: Iterable[int],
         data: Data,
         history: int | None,
@@ -190,8 +201,8 @@ class Client:
     def _try_retry_token(self) -> str | None: ...
     def _is_ready(self) -> bool: ...
     def _last_token(self) -> str | None: ...
-    def _keep_token(self, tx: UUID, token: str) -> None: ...
-    def _no_room(self, tx: UUID | None) -> OrdainError: ...
+    def _keep_token(self, tx: Id, token: str) -> None: ...
+    def _no_room(self, tx: Id | None) -> OrdainError: ...
 
 class Subscription:
     def __new__(
@@ -209,14 +220,17 @@ class Subscription:
     def ack(self, position: Position | str) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
     def is_acked(self) -> bool:
-        """Whether the servers have confirmed the last acknowledgement, or the participant is not registered."""
+        """Whether the servers have confirmed the last acknowledgement."""
     def silence(self) -> float:
         """For how many seconds no server has served it: an outage, or wrong addresses or a wrong key."""
     def fileno(self) -> int: ...
     def sleep_max(self) -> float:
         """How long an event loop may wait for `fileno` before the next `next_batch`."""
     def close(self, timeout: float = 2.0) -> None:
-        """Ends the calls that wait. Logs a warning unless the last acknowledgement is confirmed within `timeout`."""
+        """Ends the calls that wait. Logs a warning unless the last acknowledgement is confirmed within `timeout`.
+
+        Raises if the servers have refused that acknowledgement, and no call has said so.
+        """
     def _next_batch(self, most: int, timeout: float | None, ends_for_ack: bool) -> tuple[Batch, bool]: ...
 
 class Registry:
@@ -253,7 +267,7 @@ class Registry:
 
 class Reader:
     def __new__(cls, servers: Servers, key: KeyFile, *, timeout: float = 5.0, instance: int | None = None) -> Self: ...
-    def tx(self, tx: UUID) -> Transaction | None:
+    def tx(self, tx: Id) -> Transaction | None:
         """A transaction; None if it is unknown or past retention."""
     def participant(self, participant: int, first: int | None = None, limit: int | None = None) -> list[Transaction]:
         """A page of a sequence, from `first` or the oldest on. Ask again after its last, until one is empty.

@@ -9,6 +9,8 @@ from uuid import UUID
 Servers: TypeAlias = str | Sequence[str]
 KeyFile: TypeAlias = str | PathLike[str]
 Data: TypeAlias = bytes | bytearray | memoryview
+Id: TypeAlias = str | UUID
+"""A transaction's id: the text from `new_id`, or a UUID of your own."""
 
 
 class WaitFor(IntEnum):

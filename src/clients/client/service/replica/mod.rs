@@ -87,6 +87,8 @@ pub(super) struct ServiceReplica {
 impl ServiceReplica {
     /// Subscribes to the calls after the store's bookmark. Nothing is applied until `start` has ended.
     pub(super) fn open(mut settings: Settings, mut progress: Progress) -> Result<Self, ServeError> {
+        // A replica's store tells it of a second process, and the replica reopens its subscriptions as it goes.
+        settings.connector.shares_cursors = true;
         let calls = settings.connector.subscribe_at(settings.cursor, progress.bookmark)?;
         let answers = Answers::new(settings.connector.outcomes(Some(settings.service))?);
         // From here on the bookmark says which instance is expected, and follows a restore.

@@ -399,9 +399,10 @@ fn acknowledgement_covers_only_what_was_handed_out_and_waits_for_the_registratio
     assert!(world.machine.is_acked());
     world.machine.ack(at(10)).unwrap();
     assert!(!world.machine.is_acked());
-    world.until(|world| world.machine.is_acked()).unwrap();
+    world.until(|world| world.machine.acks.is_refused()).unwrap();
+    assert!(matches!(world.machine.acks.refusal(), SubscriptionError::NoCursor(_)) && !world.machine.is_acked());
     world.acked = Some(0);
-    world.until(|world| world.acked == Some(10)).unwrap();
+    world.until(|world| world.acked == Some(10) && world.machine.is_acked()).unwrap();
 }
 
 #[test]
@@ -416,7 +417,9 @@ fn resumed_subscription_finds_a_lost_acknowledgement_but_leaves_it_to_the_caller
         assert_eq!((world.machine.is_ack_due(), world.acked), (acked == Some(4), acked), "seed {seed}");
         world.machine.ack(at(10)).unwrap();
         assert!(!world.machine.is_ack_due());
-        world.until(|world| world.machine.is_acked()).unwrap();
+        world
+            .until(|world| if acked.is_some() { world.machine.is_acked() } else { world.machine.acks.is_refused() })
+            .unwrap();
         assert_eq!(world.acked, acked.map(|_| 10));
     }
 }

@@ -30,6 +30,7 @@ use super::error::OrderError;
 use super::open_calls::WaitFor;
 use super::options::{Options, Provisional};
 use super::place::{Place, Sent};
+use super::retry_id::{RetryId, SendId};
 use super::send_error::SendError;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
@@ -106,8 +107,9 @@ impl AsyncClient {
     ///
     /// # Errors
     /// As [`Client::send`], and [`SubmitError::Full`] at once if [`Options::in_flight_max`] calls are already queued.
-    pub async fn send(&self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
-        self.send_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, None).await
+    pub async fn send(&self, id: impl SendId, participants: &[NodeId], data: &[u8]) -> Result<Place, SendError> {
+        let (tx, token) = id.split();
+        self.send_ask(&Ask { tx, participants, depth: 0, user: 0 }, data, token).await
     }
 
     /// Like [`AsyncClient::send`], with a token from before the transaction's first attempt.
@@ -138,8 +140,9 @@ impl AsyncClient {
     ///
     /// # Errors
     /// As [`Client::call`] and [`AsyncClient::send`].
-    pub async fn call(&self, tx: TxId, participants: &[NodeId], data: &[u8]) -> Result<Vec<u8>, CallError> {
-        self.run(None, tx, participants, 0, data, WaitFor::Result).await?.into_result()
+    pub async fn call(&self, id: impl SendId, participants: &[NodeId], data: &[u8]) -> Result<Vec<u8>, CallError> {
+        let (tx, token) = id.split();
+        self.run(token, tx, participants, 0, data, WaitFor::Result).await?.into_result()
     }
 
     /// Like [`AsyncClient::call`], with a token from before the transaction's first attempt.
@@ -162,11 +165,12 @@ impl AsyncClient {
     /// As [`Client::call_all`] and [`AsyncClient::send`].
     pub async fn call_all(
         &self,
-        tx: TxId,
+        id: impl SendId,
         participants: &[NodeId],
         data: &[u8],
     ) -> Result<BTreeMap<NodeId, Vec<u8>>, CallError> {
-        let sent = self.run(None, tx, participants, 0, data, WaitFor::AllResults).await?;
+        let (tx, token) = id.split();
+        let sent = self.run(token, tx, participants, 0, data, WaitFor::AllResults).await?;
         Ok(split_results(&sent.into_result()?))
     }
 
@@ -178,6 +182,14 @@ impl AsyncClient {
         let (reply, result) = oneshot::pair();
         self.enqueue(Job::Token(clock::monotonic().plus(self.shared.timeout), reply))?;
         result.await
+    }
+
+    /// See [`Client::new_id`].
+    ///
+    /// # Errors
+    /// As [`AsyncClient::retry_token`].
+    pub async fn new_id(&self) -> Result<RetryId, OrderError> {
+        self.retry_token().await.map(RetryId::random)
     }
 
     /// See [`Client::retry_token_of`].

@@ -1,5 +1,6 @@
 //! Scenarios in which the library's clients and readers call whole servers (S277, S278).
 mod behind;
+mod cursors;
 mod health_checks;
 mod slow_progress;
 mod uploads;

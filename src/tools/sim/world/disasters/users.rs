@@ -139,7 +139,11 @@ impl Disasters {
             self.cluster.connector("user").subscribe(participant.id, saved).expect("the bookmark is its own")
         });
         let read = feed.next_batch(self.rng.usize(1..8), Span::default());
-        let read = read.and_then(|batch| feed.acknowledge(batch.bookmark()).map(|()| batch));
+        // Only a registered participant has a cursor to acknowledge on.
+        let read = read.and_then(|batch| match participant.id {
+            Some(_) => feed.acknowledge(batch.bookmark()).map(|()| batch),
+            None => Ok(batch),
+        });
         let sleep = u64::try_from(feed.sleep_max().as_nanos()).unwrap_or(u64::MAX);
         let kept_through = match read {
             Ok(batch) if batch.is_empty() => return Ok(sleep),

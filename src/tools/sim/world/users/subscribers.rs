@@ -44,11 +44,10 @@ impl Subscriber {
     }
 
     pub(super) fn is_done(&self, model: &Model) -> bool {
-        self.has_given_up(model) || (self.seq() == model.last_of(self.id) && self.confirmed == self.acknowledged)
-    }
-
-    pub(super) fn hears_from(&mut self, ledger: &Ledger) {
-        self.may_be_unregistered |= !self.cursor.is_named() && ledger.backlog(self.cursor).is_none();
+        // An unregistered participant goes on reading, and nothing can confirm its acknowledgements.
+        let is_unregistered = !self.cursor.is_named() && !model.data.cursors.contains_key(&self.cursor);
+        let is_settled = self.confirmed == self.acknowledged || is_unregistered;
+        self.has_given_up(model) || (self.seq() == model.last_of(self.id) && is_settled)
     }
 }
 
@@ -75,7 +74,6 @@ impl World {
             saved: Bookmark::START,
             acknowledged: 0,
             confirmed: 0,
-            may_be_unregistered: false,
             server: None,
         };
         self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), at);
@@ -99,7 +97,6 @@ impl World {
         subscriber.feed = Some(feed.expect("the bookmark is its own"));
         subscriber.acknowledged = 0;
         subscriber.confirmed = 0;
-        subscriber.may_be_unregistered = false;
         subscriber.server = None;
     }
 
@@ -116,11 +113,8 @@ impl World {
             self.start_subscriber(process, subscriber);
             return Ok(self.now);
         };
-        // Only a new process is certain to have heard of its registration, so an unsure one is ended sooner.
-        let is_unsure =
-            subscriber.may_be_unregistered && self.checks.model.data.cursors.contains_key(&subscriber.cursor);
         let most = self.rng.usize(1..=32);
-        let mut ends_process = self.is_unlucky_in_step(if is_unsure { 4 } else { 100 });
+        let mut ends_process = self.is_unlucky_in_step(100);
         match process.host.run(|| feed.next_batch(most, Span::default())) {
             Ok(batch) => self.apply(process, subscriber, &batch)?,
             Err(SubscriptionError::Gone { next, oldest }) => {
@@ -144,6 +138,11 @@ impl World {
                     );
                 }
                 ends_process = true;
+            }
+            Err(SubscriptionError::NoCursor(id) | SubscriptionError::CursorNameNeeded(id))
+                if id == subscriber.cursor =>
+            {
+                self.checks.told_registered(subscriber.began, Asked::One(id), &[])?;
             }
             Err(error) => hold!(false, "I21", "the subscriber {subscriber:?} is told: {error}"),
         }
@@ -187,19 +186,14 @@ impl World {
         }
         if subscriber.confirmed < subscriber.acknowledged && feed.is_acked() {
             subscriber.confirmed = subscriber.acknowledged;
-            if subscriber.cursor != CursorId::unnamed(None) && !subscriber.may_be_unregistered {
-                self.checks.told_acknowledged(subscriber.cursor, subscriber.confirmed)?;
-                self.tally.acks_confirmed += 1;
-            }
+            self.checks.told_acknowledged(subscriber.cursor, subscriber.confirmed)?;
+            self.tally.acks_confirmed += 1;
         }
-        if feed.is_ack_due() || (!batch.is_empty() && !self.is_unlucky(3)) {
+        let may_have_cursor = subscriber.cursor != CursorId::unnamed(None);
+        if may_have_cursor && (feed.is_ack_due() || (!batch.is_empty() && !self.is_unlucky(3))) {
             let taken = process.host.run(|| feed.acknowledge(subscriber.saved));
             hold!(taken.is_ok(), "I22", "the bookmark of a batch cannot be acknowledged: {taken:?}");
             subscriber.acknowledged = seq;
-            // Nothing is in force without a cursor.
-            if subscriber.may_be_unregistered && feed.is_acked() {
-                subscriber.confirmed = seq;
-            }
         }
         Ok(())
     }
