@@ -116,13 +116,6 @@ struct Participant {
     responder: Option<Outcomes>,
 }
 
-impl Drop for Participant {
-    fn drop(&mut self) {
-        // Nothing would confirm its acknowledgement.
-        self.feed.abandon();
-    }
-}
-
 impl Participant {
     fn next_batch(&mut self, connector: &Connector) -> Result<Batch, SubscriptionError> {
         match self.feed.next_batch(BATCH_MAX, NO_WAIT) {
@@ -154,6 +147,16 @@ struct Worker {
     skipped: u64,
 }
 
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let give_up = clock::monotonic().plus(CLOSE_WAIT);
+        for participant in self.participants.drain(..) {
+            // The next load begins at the end of the sequence, and so acknowledges what this one could not.
+            drop(participant.feed.close(give_up.since(clock::monotonic())));
+        }
+    }
+}
+
 impl Worker {
     fn wait_until_served(&mut self, timeout: Span, stop: &dyn Fn() -> bool) -> Result<(), WorkloadError> {
         self.limit_silence(Some(timeout));
@@ -181,11 +184,6 @@ impl Worker {
                 self.tell(News::Failed(error));
                 break;
             }
-        }
-        let give_up = clock::monotonic().plus(CLOSE_WAIT);
-        for participant in self.participants {
-            // The next load begins at the end of the sequence, and so acknowledges what this one could not.
-            drop(participant.feed.close(give_up.since(clock::monotonic())));
         }
     }
 

@@ -269,11 +269,6 @@ impl World {
     /// A server sends a datagram to a user.
     pub(super) fn send_to_user(&mut self, server: usize, user: usize, port: u16, bytes: &Rc<[u8]>) {
         let Some(to) = self.users.all[user].as_deref_mut().filter(|to| to.process.port == port) else { return };
-        if let Program::Subscriber(subscriber) = &mut to.program
-            && self.servers[server].replica.is_member()
-        {
-            subscriber.hears_from(self.servers[server].replica.ledger());
-        }
         if bytes.len() > to.process.carries {
             self.tally.too_long += 1;
             return;

@@ -3,7 +3,6 @@
 //! **Their faults.** They stay away for long, and are stopped or killed. One that is told that it has missed
 //! transactions goes on after the gap. One whose sequence has begun again (`participant_ttl`) gives up.
 use ordain_client::{Batch, Bookmark, CursorOptions, Position, Subscription, SubscriptionError};
-use ordain_protocol::ledger::Ledger;
 use ordain_types::{ParticipantSeq, ServerId, Span};
 use ordain_wire::client::ToServer;
 use ordain_wire::command::Change;
@@ -29,8 +28,6 @@ pub(super) struct Subscriber {
     /// What this process has acknowledged, and what it was told is in force.
     acknowledged: u64,
     confirmed: u64,
-    /// A server at which the participant was not registered has sent to this process.
-    may_be_unregistered: bool,
     server: Option<ServerId>,
 }
 
