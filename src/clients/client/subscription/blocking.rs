@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use ordain_os::fork::Owner;
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::PAYLOAD_MAX;
@@ -66,6 +67,8 @@ pub struct Subscription {
     /// The instance whose servers have been counted, and when to ask again for another's.
     counted_instance: Instance,
     count_at: LocalTime,
+    /// A forked child would take datagrams from the parent's socket, and apply its transactions a second time.
+    owner: Owner,
 }
 
 impl Subscription {
@@ -74,7 +77,7 @@ impl Subscription {
     /// # Errors
     /// If no socket can be created, or the number of servers or the principal's name is invalid.
     pub fn open(cluster: Cluster, participant: NodeId, position: Position) -> Result<Self, SubscriptionError> {
-        Self::open_with(&cluster.into(), Some(participant), position, None, false)
+        Connector::from(cluster).subscribe(Some(participant), position.into())
     }
 
     /// Subscribes to all transactions. The numbers in positions and in [`Transaction::seq`](crate::Transaction::seq)
@@ -83,7 +86,7 @@ impl Subscription {
     /// # Errors
     /// As [`Subscription::open`].
     pub fn of_order(cluster: Cluster, position: Position) -> Result<Self, SubscriptionError> {
-        Self::open_with(&cluster.into(), None, position, None, false)
+        Connector::from(cluster).subscribe(None, position.into())
     }
 
     /// Uses only the server `only`, if given. With `may_skip`, it begins with the oldest retained transaction if the
@@ -123,6 +126,7 @@ impl Subscription {
             is_closed: false,
             counted_instance: Instance::NONE,
             count_at: LocalTime::default(),
+            owner: Owner::claim(),
         })
     }
 
@@ -382,6 +386,20 @@ impl Subscription {
         self.machine.is_acked() && self.bad_ack.is_none()
     }
 
+    /// Whether the servers have refused the last acknowledgement.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ack_refused(&self) -> bool {
+        self.machine.acks.is_refused()
+    }
+
+    /// The highest number that anybody is known to have acknowledged on the cursor since this subscription began.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn acknowledged_meanwhile(&self) -> Position {
+        Position::new(self.machine.position().instance, self.machine.acks.acknowledged_meanwhile())
+    }
+
     /// Whether a call has already returned the refusal of an acknowledgement.
     #[doc(hidden)]
     #[must_use]
@@ -425,6 +443,7 @@ impl Subscription {
 
     /// Handles all datagrams that have arrived, and returns the time.
     pub(super) fn receive(&mut self) -> io::Result<LocalTime> {
+        self.owner.check()?;
         let now = clock::monotonic();
         self.machine.advance(now);
         let listed_servers = self.link.cluster.servers.len();
@@ -486,7 +505,9 @@ impl AsFd for Subscription {
 /// [Closes](Subscription::close) it with a wait of at most 2 s, and [warns](Connector::on_warning) if it gave up.
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Err(error) = self.finish(DROP_WAIT) {
+        if self.owner.is_me()
+            && let Err(error) = self.finish(DROP_WAIT)
+        {
             self.warn(error);
         }
     }
