@@ -2,8 +2,8 @@
 //!
 //! **Why it is no journal.** It holds a ledger, and neither a configuration nor a vote, so no server can start from it.
 //! **Invariants**: no byte is used before its checksum is verified.
-//! **Old files.** Version 2 is written, and version 1 is read as well. Its header ends after the servers' addresses,
-//! which only `Header::decode` knows.
+//! **Old files.** Version 3 is written, and versions 1 and 2 are read as well. They end after their rows, and the header
+//! of version 1 ends after the servers' addresses.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -14,8 +14,12 @@ use ordain_types::{Instance, SERVERS_MAX, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MAGIC: [u8; 8] = *b"ORDAINBK";
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
+/// From this version on, archive files follow the rows.
+const VERSION_WITH_FILES: u64 = 3;
 const BLOCK_MAX: usize = 64 << 10;
+/// An archive file is one block, of at most this size.
+const FILE_MAX: usize = 33 << 20;
 /// A block begins with its length and its checksum.
 const BLOCK_HEAD_LEN: u64 = 16;
 /// The header's numbers precede its text.
@@ -36,6 +40,14 @@ pub struct Header {
     pub hosts: Vec<String>,
     /// The revocations, as lines of a server's file `revoked`.
     pub revoked: String,
+}
+
+/// An archive file within a backup. Its checksum has been verified.
+pub struct EnclosedFile<'a> {
+    pub name: &'a str,
+    /// Where its bytes begin in the backup.
+    pub offset: u64,
+    pub bytes: &'a [u8],
 }
 
 /// Why a file cannot be used.
@@ -91,11 +103,12 @@ impl Header {
     }
 }
 
-/// Writes a backup.
+/// Writes a backup: first all rows, and then any archive files.
 pub struct Writer<W> {
     to: W,
     block: Vec<u8>,
     checksum: u64,
+    has_ended_rows: bool,
 }
 
 impl<W: Write> Writer<W> {
@@ -108,7 +121,7 @@ impl<W: Write> Writer<W> {
             ));
         }
         to.write_all(&MAGIC)?;
-        let mut writer = Self { to, block, checksum: 0 };
+        let mut writer = Self { to, block, checksum: 0, has_ended_rows: false };
         writer.end_block()?;
         Ok(writer)
     }
@@ -122,26 +135,54 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Writes the last rows, and the empty block that ends the file.
+    /// Appends an archive file. No rows may follow it.
+    pub fn enclose(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > FILE_MAX {
+            return Err(io::Error::other(format!("{name} is too large for an archive file")));
+        }
+        self.end_rows()?;
+        self.write_block(name.as_bytes())?;
+        self.write_block(bytes)
+    }
+
+    /// Writes all that is left, and the empty block that ends the file.
     pub fn finish(mut self) -> io::Result<()> {
-        self.end_block()?;
-        self.end_block()
+        self.end_rows()?;
+        self.write_block(&[])
+    }
+
+    /// Writes the last rows and the empty block after them, unless that has been done.
+    fn end_rows(&mut self) -> io::Result<()> {
+        if self.has_ended_rows {
+            return Ok(());
+        }
+        self.has_ended_rows = true;
+        if !self.block.is_empty() {
+            self.end_block()?;
+        }
+        self.write_block(&[])
     }
 
     fn end_block(&mut self) -> io::Result<()> {
-        self.checksum = xxh3_64_with_seed(&self.block, self.checksum);
-        self.to.write_all([self.block.len() as u64, self.checksum].map(u64::to_le_bytes).as_flattened())?;
-        self.to.write_all(&self.block)?;
-        self.block.clear();
-        Ok(())
+        let block = std::mem::take(&mut self.block);
+        self.write_block(&block)
+    }
+
+    fn write_block(&mut self, body: &[u8]) -> io::Result<()> {
+        self.checksum = xxh3_64_with_seed(body, self.checksum);
+        self.to.write_all([body.len() as u64, self.checksum].map(u64::to_le_bytes).as_flattened())?;
+        self.to.write_all(body)
     }
 }
+
+type OnFile<'a> = &'a mut dyn FnMut(EnclosedFile<'_>) -> Result<(), BackupError>;
 
 struct Blocks<R> {
     from: R,
     block: Vec<u8>,
     checksum: u64,
     offset: u64,
+    version: u64,
 }
 
 impl<R: Read> Blocks<R> {
@@ -154,19 +195,45 @@ impl<R: Read> Blocks<R> {
     }
 
     fn next(&mut self) -> Result<&[u8], BackupError> {
+        self.next_within(BLOCK_MAX)
+    }
+
+    fn next_within(&mut self, len_max: usize) -> Result<&[u8], BackupError> {
         let damaged = BackupError::Damaged(self.offset);
         let Some(head) = self.bytes(BLOCK_HEAD_LEN)?.as_chunks().0.first_chunk() else { return Err(damaged) };
         let [len, checksum] = head.map(u64::from_le_bytes);
         // Each checksum seeds the next, so a block that is left out or moved is noticed.
         let seed = std::mem::replace(&mut self.checksum, checksum);
-        let block = self.bytes(len.min(BLOCK_MAX as u64))?;
+        let block = self.bytes(len.min(len_max as u64))?;
         if block.len() as u64 == len && xxh3_64_with_seed(block, seed) == checksum { Ok(block) } else { Err(damaged) }
+    }
+
+    /// Reads the archive files, which follow the rows, and the empty block after them.
+    fn files(&mut self, on_file: OnFile<'_>) -> Result<(), BackupError> {
+        if self.version < VERSION_WITH_FILES {
+            return Ok(());
+        }
+        loop {
+            let start = self.offset;
+            let name = String::from_utf8(self.next()?.to_vec()).map_err(|_| BackupError::Damaged(start))?;
+            if name.is_empty() {
+                return Ok(());
+            }
+            let offset = self.offset + BLOCK_HEAD_LEN;
+            on_file(EnclosedFile { name: &name, offset, bytes: self.next_within(FILE_MAX)? })?;
+        }
+    }
+
+    /// Verifies all blocks after the header.
+    fn skip_to_end(&mut self) -> Result<(), BackupError> {
+        while !self.next()?.is_empty() {}
+        self.files(&mut |_| Ok(()))
     }
 }
 
 /// Reads the header, and returns the blocks that follow it.
 fn open<R: Read>(from: R) -> Result<(Header, Blocks<R>), BackupError> {
-    let mut blocks = Blocks { from, block: Vec::new(), checksum: 0, offset: 0 };
+    let mut blocks = Blocks { from, block: Vec::new(), checksum: 0, offset: 0, version: 0 };
     if blocks.bytes(MAGIC.len() as u64)? != MAGIC {
         return Err(BackupError::NoBackup);
     }
@@ -176,38 +243,47 @@ fn open<R: Read>(from: R) -> Result<(Header, Blocks<R>), BackupError> {
         return Err(BackupError::Version(version));
     }
     let header = Header::decode(first).ok_or(BackupError::NoBackup)?;
+    blocks.version = version;
     Ok((header, blocks))
 }
 
 /// Reads a backup's header, and whether all its other checksums are right. It loads no ledger.
 pub fn skim(from: impl Read) -> Result<(Header, bool), BackupError> {
     let (header, mut blocks) = open(from)?;
-    loop {
-        match blocks.next() {
-            Ok([]) => return Ok((header, true)),
-            Ok(_) => {}
-            Err(BackupError::Damaged(_)) => return Ok((header, false)),
-            Err(error) => return Err(error),
-        }
+    match blocks.skip_to_end() {
+        Ok(()) => Ok((header, true)),
+        Err(BackupError::Damaged(_)) => Ok((header, false)),
+        Err(error) => Err(error),
     }
 }
 
-/// Verifies and loads a backup. `seed` lays out the hash tables.
+/// Verifies a backup, and loads its ledger. `seed` lays out the hash tables.
 pub fn read(
     from: impl Read,
     seed: u64,
+    has_memory: impl FnMut(usize) -> bool,
+) -> Result<(Header, RecoveredState), BackupError> {
+    read_with_files(from, seed, has_memory, &mut |_| Ok(()))
+}
+
+/// Like [`read`], and passes each archive file to `on_file`.
+pub fn read_with_files(
+    from: impl Read,
+    seed: u64,
     mut has_memory: impl FnMut(usize) -> bool,
+    on_file: OnFile<'_>,
 ) -> Result<(Header, RecoveredState), BackupError> {
     let (header, mut blocks) = open(from)?;
     let mut loader = LedgerLoader::new(seed);
     loop {
         let rows = blocks.next()?;
-        // An empty block ends the file, so a file that was cut between two blocks is noticed too.
+        // An empty block ends the rows, so a file that was cut between two blocks is noticed too.
         if rows.is_empty() {
             break;
         }
         loader.load(rows, &mut has_memory)?;
     }
+    blocks.files(on_file)?;
     let end = blocks.offset;
     let trailing = blocks.bytes(1)?;
     if !trailing.is_empty() {
@@ -267,19 +343,53 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_named() {
-        let mut bytes = MAGIC.to_vec();
-        Writer { to: &mut bytes, block: 3_u64.to_le_bytes().into(), checksum: 0 }.finish().unwrap();
-        assert!(matches!(read(&bytes[..], 1, |_| true), Err(BackupError::Version(3))));
+    fn archive_files_are_found_again_and_no_change_among_them_goes_unnoticed() {
+        let (header, mut blocks) = open(RECORDED).unwrap();
+        let mut backup = Vec::new();
+        let mut writer = Writer::new(&mut backup, &header).unwrap();
+        while let rows @ [_, ..] = blocks.next().unwrap() {
+            writer.rows(rows).unwrap();
+        }
+        writer.enclose("one", b"first").unwrap();
+        writer.enclose("two", b"second").unwrap();
+        writer.finish().unwrap();
+
+        let mut found = Vec::new();
+        let mut on_file = |file: EnclosedFile<'_>| {
+            assert!(backup[usize::try_from(file.offset).unwrap()..].starts_with(file.bytes));
+            found.push(format!("{}={}", file.name, file.bytes.escape_ascii()));
+            Ok(())
+        };
+        read_with_files(&backup[..], 1, |_| true, &mut on_file).unwrap();
+        assert_eq!(found, ["one=first", "two=second"]);
+
+        // This reaches back into the last rows.
+        for at in backup.len() - 130..backup.len() {
+            let mut changed = backup.clone();
+            changed[at] ^= 1;
+            for spoilt in [&changed[..], &backup[..at]] {
+                assert!(matches!(read(spoilt, 1, |_| true), Err(BackupError::Damaged(_))), "byte {at}");
+                assert!(matches!(skim(spoilt), Ok((_, false))), "byte {at}");
+            }
+        }
     }
 
     #[test]
-    fn every_header_is_written_in_version_2() {
+    fn a_later_version_is_named() {
+        let mut bytes = MAGIC.to_vec();
+        Writer { to: &mut bytes, block: 4_u64.to_le_bytes().into(), checksum: 0, has_ended_rows: false }
+            .finish()
+            .unwrap();
+        assert!(matches!(read(&bytes[..], 1, |_| true), Err(BackupError::Version(4))));
+    }
+
+    #[test]
+    fn every_header_is_written_in_version_3() {
         let plain = read(RECORDED, 1, |_| true).unwrap().0;
         let named = Header { hosts: vec!["a".to_owned(), "b.example".to_owned()], ..plain.clone() };
         let revoked = Header { revoked: "revoked 00000000000000aa billing 1\n".to_owned(), ..plain.clone() };
         for header in [plain, named, revoked] {
-            assert_eq!((header.encode()[0], Header::decode(&header.encode())), (2, Some(header)));
+            assert_eq!((header.encode()[0], Header::decode(&header.encode())), (3, Some(header)));
         }
     }
 }

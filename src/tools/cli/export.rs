@@ -1,12 +1,15 @@
 //! `ordain journal export`: prints the transactions and registrations that journals or backups hold.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use ordain_archive::offline::Depth;
 use ordain_protocol::ledger::Ledger;
 use ordain_recovery::archives::Archives;
-use ordain_recovery::restore::read::journals_and_backups;
+use ordain_recovery::backup::inspect::inherited_from;
+use ordain_recovery::restore::read::{Gathered, journals_and_backups};
+use ordain_recovery::rules::inherited::InheritedArchives;
 use ordain_types::OrderNo;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
@@ -48,14 +51,15 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
             "archives cannot be exported together with journals or backups; export them separately",
         ));
     }
-    let (sources, directories) = journals_and_backups(paths, None, None, out::NOTICES)?;
+    let Gathered { sources, directories, enclosed } = journals_and_backups(paths, None, None, out::NOTICES)?;
     let recovered = sources.recovered;
     let ledger = recovered.ledger();
     let retained_from = ledger.retained_from();
     let backlogs: Vec<_> = ledger.backlogs().collect();
-    let older = lines_past_retention(ledger, json)?;
+    let mut archived = inherited_from(enclosed, &recovered, out::NOTICES)?;
+    let older = print_past_retention(ledger, &mut archived, json)?;
     if retained_from.get() > 1 {
-        let exception = match older.len() {
+        let exception = match older {
             0 => String::new(),
             1 => ", except for 1 that a registered participant has not acknowledged".to_owned(),
             kept => format!(", except for {kept} that a registered participant has not acknowledged"),
@@ -72,9 +76,6 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
              went on to order {them}"
         ));
     }
-    for line in older.values() {
-        out::text(String::from_utf8_lossy(line))?;
-    }
     read_all(ledger, Lookup::Order(retained_from), |transaction, text| write_line(transaction, json, text))?;
     if !backlogs.is_empty() {
         participant::list(&backlogs, if json { Form::Json } else { Form::Cursors })?;
@@ -82,8 +83,54 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     Ok(if directories.is_whole { Status::Done } else { Status::No })
 }
 
-/// The lines of the transactions that only backlogs still hold.
-fn lines_past_retention(ledger: &Ledger, json: bool) -> Result<BTreeMap<OrderNo, Vec<u8>>, Error> {
+/// Prints the unacknowledged transactions that only backlogs, or the archive files within a backup, still hold. Returns
+/// their count.
+fn print_past_retention(ledger: &Ledger, archived: &mut InheritedArchives, json: bool) -> Result<usize, Error> {
+    let mut in_backlogs = lines_in_backlogs(ledger, json)?;
+    let mut count = 0;
+    let mut print = |line: &[u8]| {
+        count += 1;
+        out::text(String::from_utf8_lossy(line))
+    };
+    // The files may be larger than the memory, so their lines are merged in as they are read.
+    let mut merge = |transaction: &TransactionView<'_>| -> Result<(), Error> {
+        write_line_once(&mut in_backlogs, transaction, json);
+        while let Some(entry) = in_backlogs.first_entry().filter(|entry| *entry.key() <= transaction.order) {
+            print(&entry.remove())?;
+        }
+        Ok(())
+    };
+    let mut merged = Ok(());
+    archived.follow(1, &mut |transaction| {
+        if transaction.order >= ledger.retained_from() {
+            return ControlFlow::Break(());
+        }
+        if is_unacknowledged(ledger, transaction) {
+            merged = merge(transaction);
+        }
+        if merged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    merged?;
+    for line in in_backlogs.values() {
+        print(line)?;
+    }
+    Ok(count)
+}
+
+fn is_unacknowledged(ledger: &Ledger, transaction: &TransactionView<'_>) -> bool {
+    ledger.is_needed(None, transaction.order.get())
+        || transaction.parts().any(|(id, seq)| ledger.is_needed(Some(id), seq.get()))
+}
+
+/// Several backlogs, and an archive file too, may hold the same transaction.
+fn write_line_once(lines: &mut BTreeMap<OrderNo, Vec<u8>>, transaction: &TransactionView<'_>, json: bool) {
+    if !lines.contains_key(&transaction.order) {
+        write_line(transaction, json, lines.entry(transaction.order).or_default());
+    }
+}
+
+/// The lines of the transactions that are past retention, and that backlogs still hold.
+fn lines_in_backlogs(ledger: &Ledger, json: bool) -> Result<BTreeMap<OrderNo, Vec<u8>>, Error> {
     let retained_from = ledger.retained_from();
     let mut lines = BTreeMap::new();
     for backlog in ledger.backlogs() {
@@ -94,9 +141,8 @@ fn lines_past_retention(ledger: &Ledger, json: bool) -> Result<BTreeMap<OrderNo,
             None => Lookup::Order(OrderNo::new(next.get())),
         };
         read_all(ledger, first_unacked, |transaction, _| {
-            // Several backlogs may hold the same transaction.
-            if transaction.order < retained_from && !lines.contains_key(&transaction.order) {
-                write_line(transaction, json, lines.entry(transaction.order).or_default());
+            if transaction.order < retained_from {
+                write_line_once(&mut lines, transaction, json);
             }
         })?;
     }

@@ -9,7 +9,8 @@ use std::process::ExitCode;
 use ordain_archive::offline::Depth;
 use ordain_journal::{Damage, Found, JournalError};
 use ordain_recovery::archives::Archives;
-use ordain_recovery::backup::file;
+use ordain_recovery::backup::file::{self, Loaded};
+use ordain_recovery::backup::inspect::missing_in;
 use ordain_recovery::rules::sources::extent;
 use ordain_server::config::units::{self, Measure};
 use ordain_server::startup::holding::Holding;
@@ -29,6 +30,9 @@ interrupted) is not damage, because that write was never synced.
 
 To detect an outdated copy of a journal, `check` needs the `lineage` file in the server's state directory, which \
 records the journal that the server used last. Without that file, an outdated copy is reported as intact.
+
+For a backup, `check` verifies every byte, and that the file has every transaction that its registered readers still \
+need.
 
 For an archive, `check` verifies every byte. It also verifies that no order number is missing, and that the files do \
 not contain conflicting histories.
@@ -167,21 +171,32 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
 }
 
 fn check_backup(path: &Path, json: bool) -> Result<Status, Error> {
-    let (header, recovered) = match file::read(path).map_err(Error::from) {
+    let Loaded { header, mut state, enclosed } = match file::load(path).map_err(Error::from) {
         Err(damage) if json && damage.status() == Status::No => {
             out::line(serde_json::json!({"whole": false, "damage": damage.to_string()}))?;
             return Err(damage);
         }
         read => read?,
     };
+    let missing = missing_in(&mut state, enclosed, out::NOTICES)?;
     if json {
-        let instance = header.instance.to_string();
-        let last = recovered.ledger().last_order().get();
-        out::line(serde_json::json!({"whole": true, "instance": instance, "checkpoint": {"last_order": last}}))?;
+        out::line(serde_json::json!({
+            "whole": missing.is_none(),
+            "instance": header.instance.to_string(),
+            "checkpoint": {"last_order": state.ledger().last_order().get()},
+            "missing": missing,
+        }))?;
+    } else if let Some(missing) = &missing {
+        out::line(format_args!(
+            "{}: INCOMPLETE: the file is undamaged, but is missing transactions that registered readers still need: \
+             {missing}. A restore from it also needs a copy of the archive that has them; {}",
+            path.display(),
+            extent(&state)
+        ))?;
     } else {
-        out::line(format_args!("{}: intact; {}", path.display(), extent(&recovered)))?;
+        out::line(format_args!("{}: intact; {}", path.display(), extent(&state)))?;
     }
-    Ok(Status::Done)
+    Ok(if missing.is_none() { Status::Done } else { Status::No })
 }
 
 /// Reports on the journal in `dir`. It reads again after an error, or after damage in a journal that is in use, since a

@@ -3,17 +3,20 @@
 //! **Invariant**: it changes no source. **Not here**: which files are of one history ([`ordain_archive::chain`]).
 
 use std::fmt::Display;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use ordain_archive::chain::{Mark, Piece};
-use ordain_archive::offline::{Copies, Copy, Depth, File, Lineage};
-use ordain_archive::{Dir, Fault, Files, Loose, Name};
+use ordain_archive::offline::{Copies, Copy, Depth, FILE_MAX, File, Lineage};
+use ordain_archive::{Fault, Files, Loose, Name};
 use ordain_disk::paths::{entries, is_dir};
+use ordain_keys::regular;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::RecoveredState;
 use ordain_types::{Instance, OrderNo, mutate};
 use ordain_wire::data::cursor::CursorId;
 
+use crate::backup::enclosed::Enclosed;
 use crate::error::Error;
 use crate::notices::Notices;
 use crate::paths::{dirs_under, is_same_path};
@@ -32,26 +35,28 @@ pub enum Origin {
 
 #[derive(Debug)]
 struct Source {
-    /// A directory, or one file.
+    /// A directory, one archive file, or a backup.
     path: PathBuf,
-    /// That directory, or that of the file.
+    /// What has the files: that directory, the archive file's directory, or the backup.
     dir: PathBuf,
     origin: Origin,
+    /// The files, if they are within a backup.
+    enclosed: Option<Enclosed>,
 }
 
 impl Source {
     /// `None` if there is no file of an archive at the path.
-    fn open(path: &Path, origin: Origin) -> Result<Option<(Self, Copy)>, Error> {
+    fn open(path: &Path, origin: Origin) -> Result<Option<(Self, Copy<Box<dyn Files>>)>, Error> {
         let failed = |cause| Error::io(path.display(), cause);
         let Some(copy) = Copy::open(path).map_err(failed)? else { return Ok(None) };
         let dir = if is_dir(path).map_err(failed)? { path.to_owned() } else { path.with_file_name(".") };
-        Ok(Some((Self { path: path.to_owned(), dir, origin }, copy)))
+        Ok(Some((Self { path: path.to_owned(), dir, origin, enclosed: None }, copy.boxed())))
     }
 }
 
 /// Some directories and files, read as one archive.
 #[derive(Debug)]
-pub struct Archives<F = Dir> {
+pub struct Archives<F = Box<dyn Files>> {
     copies: Copies<F>,
     /// In the order of [`Piece::source`].
     sources: Vec<Source>,
@@ -116,6 +121,30 @@ impl Archives {
         }
     }
 
+    /// Adds the archive files within some backups. They count as found, since they never continue a ledger.
+    pub fn add_enclosed(&mut self, backups: impl IntoIterator<Item = Enclosed>) -> Result<(), Error> {
+        for enclosed in backups {
+            let path = enclosed.backup().to_owned();
+            let files: Box<dyn Files> = Box::new(enclosed.clone());
+            let copy = Copy::of(files).map_err(|cause| Error::io(path.display(), cause))?;
+            let source = Source { dir: path.clone(), path, origin: Origin::Found, enclosed: Some(enclosed) };
+            self.add(source, copy, Depth::Ends)?;
+        }
+        Ok(())
+    }
+
+    /// All bytes of a piece's file.
+    pub(crate) fn bytes_of(&self, piece: &Piece) -> io::Result<Vec<u8>> {
+        let source = &self.sources[piece.source];
+        if let Some(enclosed) = &source.enclosed {
+            return enclosed.bytes_of(&piece.name);
+        }
+        let mut bytes = Vec::new();
+        // Whatever lies beyond the greatest size of an archive's file is junk.
+        regular::open(&source.dir.join(piece.name.to_string()))?.take(FILE_MAX.into()).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
     fn open(&mut self, path: &Path, origin: Origin, depth: Depth) -> Result<(), Error> {
         let Some((source, copy)) = Source::open(path, origin)? else { return Ok(()) };
         self.add(source, copy, depth)
@@ -139,7 +168,7 @@ impl<F: Files> Archives<F> {
     /// Adds the files of a simulated disk. Those that the operator gives come first.
     pub fn add_disk(&mut self, name: &Path, files: F, origin: Origin) -> Result<(), Error> {
         let copy = Copy::of(files).map_err(|cause| Error::io(name.display(), cause))?;
-        self.add(Source { path: name.to_owned(), dir: name.to_owned(), origin }, copy, Depth::Ends)
+        self.add(Source { path: name.to_owned(), dir: name.to_owned(), origin, enclosed: None }, copy, Depth::Ends)
     }
 
     fn add(&mut self, source: Source, copy: Copy<F>, depth: Depth) -> Result<(), Error> {

@@ -10,10 +10,11 @@
 //! | [`backup`] | the files of backups, and which to delete; copying and checking archives and journals |
 //! | [`standby`] | a follower that keeps a directory at a second site ready for a restore |
 //! | [`archives`] | several copies of an archive, read as one |
+//! | `sequences` | the numbers that cursors need, or are missing |
 //! | [`site`] | the configuration, the servers that answer, and the files of this host |
 //! | `error`, `notices`, `paths`, `resources` | failures; warnings; directories; memory and threads |
 //!
-//! **Invariants.** Reading writes nothing, so a source may be read-only. A failed read proves nothing: it is never
+//! **Invariants.** Reading changes no source, so it may be read-only. A failed read proves nothing: it is never
 //! taken for a missing file, and is an error or at least a warning. A copied file counts only once it is synced.
 //! **Not here**: the cut within journals, and a successor's first state (`protocol::restore`); what a host holds of one
 //! server (`server::startup::holding`); flags and printing (`cli`).
@@ -27,6 +28,7 @@ mod paths;
 mod resources;
 pub mod restore;
 pub mod rules;
+mod sequences;
 pub mod site;
 pub mod standby;
 

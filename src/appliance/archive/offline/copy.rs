@@ -31,6 +31,12 @@ impl Copy {
         path.metadata()?;
         Ok(Some(Self { files: Dir::read_only(&path.with_file_name(".")), names: vec![name] }))
     }
+
+    /// The same files, for reading them together with some that are in no directory.
+    #[must_use]
+    pub fn boxed(self) -> Copy<Box<dyn Files>> {
+        Copy { files: Box::new(self.files), names: self.names }
+    }
 }
 
 impl<F: Files> Copy<F> {

@@ -1,4 +1,4 @@
-//! `ordain backup`: writes a snapshot of a running server's ledger to a file.
+//! `ordain backup`: writes a snapshot of a running server's ledger to a file, with what its cursors need of the archives.
 //!
 //! `follow` is the standby's `--follow`, `copy` is `ordain journal copy`, and `inspect` checks and exports archives.
 //! **Not here**: the files ([`ordain_recovery::backup`]), the transfer (`client::query::backup`).
@@ -13,6 +13,7 @@ use ordain_journal::backup::Header;
 use ordain_recovery::backup::fetch::{Contents, Source, explain};
 use ordain_recovery::backup::file::{self, Draft};
 use ordain_recovery::backup::folder::{self, Pruning};
+use ordain_recovery::backup::unread::{self, Gap, Unread};
 use ordain_recovery::rules::choice::Owner;
 use ordain_recovery::standby::Settings;
 use ordain_server::config::units::{self, Measure};
@@ -47,6 +48,10 @@ payloads and ids, and the participants' sequence numbers, registrations and back
 transaction that was acknowledged before the command began. Ordering continues during the backup. The state crosses \
 the network encrypted, unless `encryption` is off.
 
+The file is enough by itself for a restore. If a registered reader has fallen so far behind that only the archives \
+have its next transactions, the backup also includes everything that was ordered since the oldest of those. If no \
+server can supply a transaction that a reader needs, the command fails, unless you add --allow-gaps.
+
 Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. A backup \
 counts as this cluster's if it has the current instance id. It also counts if it was taken with one of this cluster's \
 keys, and either lists the same server addresses or comes from an instance that this cluster was restored from. If \
@@ -65,10 +70,11 @@ transactions instead, which limits what a failover can lose. After you restore f
 copying. It keeps watching the original cluster, and exits with an error if that cluster comes back. See \
 docs/operate/standby.md.
 
-Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release does not support backups, \
-the follower's directory or cursor is in use, the cluster's history does not match the directory's, or the original \
-cluster came back after a failover; 2 usage error, FILE exists, or --size is too small; 69 no answer in time, or the \
-follower's disk is full or has failed; 77 permission denied.";
+Exit status: 0 written and synced, or the follower was told to stop; 1 a transaction that a registered reader needs is \
+gone, the servers' release does not support backups, the follower's directory or cursor is in use, the cluster's \
+history does not match the directory's, or the original cluster came back after a failover; 2 usage error, FILE \
+exists, or --size is too small; 69 no answer in time, or the follower's disk is full or has failed; 77 permission \
+denied.";
 
 /// The size of a standby's directory, unless one is given, and the least.
 const SIZE_DEFAULT: u64 = 10 << 30;
@@ -106,9 +112,12 @@ pub(super) struct Args {
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// Back up from this server only, even if it cannot reach a majority and may be behind
+    /// Back up this server's state, even if it cannot reach a majority and may be behind
     #[arg(long, value_name = "N", value_parser = server_id)]
     server: Option<ServerId>,
+    /// Write the backup even if no server can supply some transactions that a registered reader still needs
+    #[arg(long, conflicts_with = "follow")]
+    allow_gaps: bool,
     #[command(flatten)]
     expected: Expected,
     /// How long to wait for a server that does not respond
@@ -167,7 +176,9 @@ fn back_up(args: &Args) -> Result<(), Error> {
         Revoked::of_keys(&site.ring)
     });
     let header = site.header(instance, Instance::NONE, &revoked);
-    let mut transfer = Transfer { args, connector: &connector, path: &path, header: &header, has_used_stdout: false };
+    let archive_size = site.config.settings().archive.size;
+    let mut transfer =
+        Transfer { args, connector: &connector, path: &path, header: &header, archive_size, has_used_stdout: false };
     let written = transfer.run()?;
     if let Some(keep) = args.keep {
         let owner = Owner { header: &header, ancestry: &written.ancestry, keys: &site.key_ids() };
@@ -183,19 +194,24 @@ struct Transfer<'a> {
     connector: &'a Connector,
     path: &'a Path,
     header: &'a Header,
+    archive_size: u64,
     /// Standard output has got a beginning, and no other attempt can follow that.
     has_used_stdout: bool,
 }
 
-impl Transfer<'_> {
+/// A backup that has everything but its end, and so does not count as one yet.
+struct Fetched<'a> {
+    draft: Draft<'a>,
+    contents: Contents,
+    unread: Unread,
+}
+
+impl<'a> Transfer<'a> {
     fn run(&mut self) -> Result<Contents, Error> {
         let mut problems = Vec::new();
         for server in self.args.server.map_or(ServerSet::all(self.header.servers.len()), ServerSet::of) {
             let problem = match self.try_server(server) {
-                Ok(written) => {
-                    self.report(&written.head, server)?;
-                    return Ok(written);
-                }
+                Ok(fetched) => return self.finish(fetched, server),
                 // No other server would help.
                 Err(Incomplete::Store(cause)) => return Err(Error::file("backup", self.path, &cause)),
                 Err(problem) => problem,
@@ -205,18 +221,69 @@ impl Transfer<'_> {
                 break;
             }
         }
-        let what = if self.has_used_stdout {
+        Err(Error::new(Status::Unreachable, format!("{}: {}", self.failure(), problems.join("; "))))
+    }
+
+    /// What a failure has left behind, in words.
+    const fn failure(&self) -> &'static str {
+        if self.has_used_stdout {
             "the backup on standard output is incomplete, so do not use it"
         } else {
             "no backup was written"
-        };
-        Err(Error::new(Status::Unreachable, format!("{what}: {}", problems.join("; "))))
+        }
     }
 
-    fn report(&self, head: &Head, server: ServerId) -> Result<(), Error> {
-        let records = head.last.get() + 1 - head.first.get();
+    /// Completes the file, unless a restore from it would leave a cursor with a gap that the operator has not allowed.
+    fn finish(&self, fetched: Fetched<'_>, server: ServerId) -> Result<Contents, Error> {
+        let Fetched { draft, contents, unread } = fetched;
+        match &unread.gap {
+            // The archives of all servers have been asked, so another server's snapshot would not help.
+            Some(gap) if !self.args.allow_gaps => return Err(self.refuse(gap)),
+            Some(gap) => out::warning(format_args!(
+                "ordain: warning: the backup is missing archived transactions that registered readers still need: {}. \
+                 A restore will also need a copy of the archive that has them, or --allow-gaps",
+                gap.missing
+            )),
+            None => {}
+        }
+        draft.finish().map_err(|cause| Error::file("backup", self.path, &cause))?;
+        self.report(&contents.head, unread.older, server)?;
+        Ok(contents)
+    }
+
+    fn refuse(&self, gap: &Gap) -> Error {
+        let problem = format!(
+            "{}: registered readers still need archived transactions that no server has supplied: {}",
+            self.failure(),
+            gap.missing
+        );
+        let (status, advice) = match &gap.obstacle {
+            Some(error) => (
+                Status::Unreachable,
+                format!(
+                    "Reading them failed ({error}). Try again when `ordain status --check` passes. To back up \
+                     everything else now, add --allow-gaps, and keep a copy of archive.dir for the restore"
+                ),
+            ),
+            None => (
+                Status::No,
+                "The archives no longer have them. If those readers have caught up in the meantime, try again. \
+                 Otherwise, copy the missing files back into archive.dir, or remove those readers' cursors with \
+                 `ordain participant remove`. To back up everything else now, add --allow-gaps"
+                    .to_owned(),
+            ),
+        };
+        Error::new(status, format!("{problem}. {advice}"))
+    }
+
+    /// `older` counts the transactions from the archives that the snapshot does not retain.
+    fn report(&self, head: &Head, older: u64, server: ServerId) -> Result<(), Error> {
+        let records = head.last.get() + 1 - head.first.get() + older;
         let instance = self.header.instance;
-        let contents = format!("instance {instance} up to order number {}, with {records} transactions", head.last);
+        let mut contents = format!("instance {instance} up to order number {}, with {records} transactions", head.last);
+        if older > 0 {
+            contents += &format!(" ({older} of them from the archive, for registered readers that are behind)");
+        }
         Ok(out::result_beside(
             self.path,
             format_args!("{}: backed up {contents}, from server {server}", self.path.display()),
@@ -235,10 +302,10 @@ impl Transfer<'_> {
         }
     }
 
-    fn try_server(&mut self, server: ServerId) -> Result<Contents, Incomplete> {
+    fn try_server(&mut self, server: ServerId) -> Result<Fetched<'a>, Incomplete> {
         let instance = self.header.instance;
         let timeout = self.args.timeout;
-        let source = Source { connector: self.connector, server, instance, timeout, notices: out::NOTICES };
+        let source = Source { connector: self.connector, server, instance, timeout };
         if let Err(error) = source.catch_up() {
             // Only with `--server` does the operator accept a state that may be behind.
             if self.args.server.is_none() {
@@ -259,7 +326,7 @@ impl Transfer<'_> {
     }
 
     /// Makes one attempt to write the backup from this server's snapshot.
-    fn fetch(&mut self, source: &Source<'_>) -> Result<Contents, Incomplete> {
+    fn fetch(&mut self, source: &Source<'_>) -> Result<Fetched<'a>, Incomplete> {
         let mut draft = Draft::new(self.path, self.header)?;
         let mut unsynced = 0;
         let contents = source.fetch(Pace::Gentle, &mut |chunk| {
@@ -272,7 +339,8 @@ impl Transfer<'_> {
             }
             draft.rows(chunk)
         })?;
-        draft.finish()?;
-        Ok(contents)
+        let unread =
+            unread::fetch(source, &contents, self.archive_size, &mut |name, bytes| draft.enclose(name, bytes))?;
+        Ok(Fetched { draft, contents, unread })
     }
 }

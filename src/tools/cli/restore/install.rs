@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ordain_protocol::restore::RecoveredState;
+use ordain_recovery::archives::Archives;
 use ordain_recovery::backup::file;
 use ordain_recovery::restore::install::{Install, Installed};
 use ordain_recovery::rules::install::{Intent, Step};
@@ -24,10 +25,9 @@ const HELP: &str = "Examples:
   ssh new-host ordain backup - | ordain install-successor - --retire
 
 This command installs the restored state (the \"successor\") on one host. First write that state to a file with \
-`ordain restore --out FILE`. Then copy the file to each host, run this command there, and start the server. If the \
-restore also wrote a directory FILE.needed, copy it along with the file. That directory holds the archived \
-transactions that subscribers have not acknowledged yet. Old journals are moved to aside-TIME in journal.dir; nothing \
-is deleted.
+`ordain restore --out FILE`. Then copy the file to each host, run this command there, and start the server. The file \
+includes the archived transactions that subscribers have not acknowledged yet. Old journals are moved to aside-TIME in \
+journal.dir; nothing is deleted.
 
 On a host that you are decommissioning, add --retire, so that its server can never rejoin the original cluster. You \
 can retire a host at any time, even with the old configuration and without a network. If you no longer have the \
@@ -59,7 +59,14 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let site = site::of(args.server.load()?)?;
-    let (mut header, own) = file::read(&args.file)?;
+    let mut archives = Archives::default();
+    let (mut header, own) = if args.retire {
+        file::read(&args.file)?
+    } else {
+        let loaded = file::load(&args.file)?;
+        archives.add_enclosed(loaded.enclosed)?;
+        (loaded.header, loaded.state)
+    };
     // The successor's file may be deleted by the time that an old host returns. A retired server gets no state, so a
     // backup of the successor says enough.
     if args.retire
@@ -83,13 +90,14 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let confirmed = &confirmed;
     let intent = if args.retire { Intent::Retire } else { Intent::Install };
-    complete(Install { site: &site, id: args.server.id, confirmed, header: &header, file: &args.file, intent }, own)?;
+    let install = Install { site: &site, id: args.server.id, confirmed, header: &header, file: &args.file, intent };
+    complete(install, own, archives)?;
     Ok(Status::Done.into())
 }
 
-/// Installs the ledger that was read from the file, and says what has become of each server.
-pub(super) fn complete(install: Install<'_>, own: RecoveredState) -> Result<(), Error> {
-    let installed = install.plan(own)?.execute()?;
+/// Installs the ledger and the archive files that were read from the file, and says what has become of each server.
+pub(super) fn complete(install: Install<'_>, own: RecoveredState, archives: Archives) -> Result<(), Error> {
+    let installed = install.plan(own, archives)?.execute()?;
     Ok(out::text(lines(&installed, install.header.instance))?)
 }
 

@@ -51,8 +51,9 @@ the restored cluster, as many as fit into archive.size and on the disk.
 
 The restored cluster consists of the servers in the configuration, so you can use a restore to add or remove servers. \
 A restore keeps the order numbers, shard sequence numbers, recent transaction ids, participant registrations and key \
-revocations. It also keeps the backlogs and archive files that subscribers have not acknowledged yet. If a client has \
-seen an order number beyond the restore point, that client gets an error.
+revocations. It also keeps the backlogs and archive files that subscribers have not acknowledged yet. If the sources \
+are missing any of those transactions, the command refuses, unless you add --allow-gaps. If a client has seen an order \
+number beyond the restore point, that client gets an error.
 
 All servers of the original cluster must be stopped, and must stay stopped. If a server is still running, save its \
 state before you stop it: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; \
@@ -86,6 +87,10 @@ pub(super) struct Args {
     /// majority of the servers, and that none of those journals is an old copy
     #[arg(long)]
     lossless: bool,
+    /// Restore even if a registered reader needs transactions that no source has. That reader gets an error when it
+    /// reaches the gap
+    #[arg(long, conflicts_with = "lossless")]
+    allow_gaps: bool,
     /// Restore up to and including this order number or time. A time without an offset is in UTC [default: the last
     /// transaction in the sources]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = point, conflicts_with = "lossless")]
@@ -112,7 +117,12 @@ impl Args {
         Restore {
             site,
             sources: &self.sources,
-            request: Request { to: self.to, is_lossless: self.lossless, confirmed: &self.confirmed.yes },
+            request: Request {
+                to: self.to,
+                is_lossless: self.lossless,
+                allows_gaps: self.allow_gaps,
+                confirmed: &self.confirmed.yes,
+            },
             is_drill: self.drill,
             id: self.server.id,
             out: self.out.as_deref(),
@@ -132,7 +142,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let _locks = restore.lock_standbys()?;
     match restore.plan()? {
         Task::Begin(plan) => begin(&restore, *plan)?,
-        Task::Install(file) => install::complete(restore.install(&file.header, &file.path), file.state)?,
+        Task::Install(file) => install::complete(restore.install(&file.header, &file.path), file.state, file.archives)?,
         Task::Finish(file) => finish(&restore, *file)?,
     }
     Ok(Status::Done.into())
@@ -157,21 +167,18 @@ fn begin(restore: &Restore<'_>, plan: Plan) -> Result<(), Error> {
         let installed = restore.install_here(approved)?;
         return Ok(out::text(format_args!("{begun}\n{}", install::lines(&installed, instance)))?);
     };
-    let what = match restore.write_out(&approved, out)? {
-        Some(dir) => format!("the output file and the directory {}", dir.display()),
-        None => "the output file".to_owned(),
-    };
+    restore.write_out(&approved, out)?;
     let command = restore.install_command(out);
     let next = format!(
-        "next, copy {what} to each server's host. Within an hour, run this command on each host, replacing N with the \
-         server's id: {command} --id N"
+        "next, copy the output file to each server's host. Within an hour, run this command on each host, replacing N \
+         with the server's id: {command} --id N"
     );
     Ok(out::result_beside(out, format_args!("{begun}\n{next}"))?)
 }
 
-fn finish(restore: &Restore<'_>, SuccessorFile { path, header, state }: SuccessorFile) -> Result<(), Error> {
+fn finish(restore: &Restore<'_>, SuccessorFile { path, header, state, archives }: SuccessorFile) -> Result<(), Error> {
     let cut = state.ledger().ancestry().parent().unwrap_or_default();
     out::note(format_args!("ordain: resuming an interrupted restore from {}", path.display()));
-    install::complete(restore.install(&header, &path), state)?;
+    install::complete(restore.install(&header, &path), state, archives)?;
     Ok(out::line(begun(header.instance, cut))?)
 }

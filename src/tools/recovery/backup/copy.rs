@@ -21,7 +21,6 @@ use crate::archives::Archives;
 use crate::error::Error;
 use crate::notices::Notices;
 use crate::paths::{is_same_path, sync_dir};
-use crate::restore::transfer::Transfer;
 use crate::rules::inherited::InheritedArchives;
 use crate::rules::sources::replay;
 
@@ -121,7 +120,7 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
     if let Some(lack) = inherited.lack() {
         notices.warn(format_args!("{lack}. Copy archive.dir too, and give it to `ordain restore`"));
     }
-    inherited.copy_needed(to, Transfer::Copy)
+    inherited.copy_needed(to)
 }
 
 /// Copies all but archive files and old journals. `root` is the whole copy, which may lie within the source.

@@ -12,13 +12,16 @@ use ordain_types::{Instance, ServerId, Span};
 use ordain_wire::history::Ancestry;
 use ordain_wire::snapshot::{Head, Row, rows};
 
-use crate::notices::Notices;
+use super::needs::Needs;
+use crate::sequences::Sequences;
 
 /// What the rows of a backup have said of it.
 #[derive(Default)]
 pub struct Contents {
     pub head: Head,
     pub ancestry: Ancestry,
+    /// What its cursors need, and its backlogs do not hold.
+    pub(super) needs: Sequences,
 }
 
 /// A server of one instance.
@@ -28,7 +31,6 @@ pub struct Source<'a> {
     pub server: ServerId,
     pub instance: Instance,
     pub timeout: Span,
-    pub notices: Notices,
 }
 
 impl Source<'_> {
@@ -49,6 +51,7 @@ impl Source<'_> {
     pub fn fetch(&self, pace: Pace, store: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<Contents, Incomplete> {
         let mut contents = Contents::default();
         let mut late_acks = LateAcks::default();
+        let mut needs = Needs::default();
         // From the first cursor that `late_acks` concerns, chunks are kept here and written last, so that `record_acks`
         // can add what was acknowledged during the transfer.
         let mut deferred_chunks = Vec::new();
@@ -56,6 +59,7 @@ impl Source<'_> {
             let mut is_deferred = !deferred_chunks.is_empty();
             for row in rows(chunk).map_while(Result::ok) {
                 late_acks.note(&row);
+                needs.note(&row);
                 match row {
                     Row::Head(head) => contents.head = head,
                     Row::Ancestry(ancestry) => contents.ancestry = ancestry,
@@ -70,23 +74,19 @@ impl Source<'_> {
             store(chunk)
         })?;
         if !deferred_chunks.is_empty() {
-            self.record_acks(&late_acks, &mut deferred_chunks)?;
+            self.record_acks(&late_acks, &mut needs, &mut deferred_chunks)?;
         }
         for chunk in &deferred_chunks {
             store(chunk)?;
         }
+        contents.needs = needs.sequences();
         Ok(contents)
     }
 
     /// Puts the present positions of the cursors into their rows.
-    fn record_acks(&self, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
+    fn record_acks(&self, late_acks: &LateAcks, needs: &mut Needs, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
-            self.notices.warn(format_args!(
-                "a restore from this backup will also need the archive, so keep a copy of archive.dir. Server {} did \
-                 not report the registered readers' latest positions, so the backup has older positions, and may not \
-                 contain all the transactions that follow them",
-                self.server
-            ));
+            // The cursors keep their older positions, and so need more of the archives.
             return Ok(());
         };
         for chunk in chunks {
@@ -96,6 +96,9 @@ impl Source<'_> {
                     && let Some(state) = states.iter().find(|state| state.cursor == cursor.id)
                 {
                     late_acks.record(cursor, state.acked.get());
+                    if late_acks.concerns(cursor) {
+                        needs.note_late_ack(cursor.id, state.acked.get());
+                    }
                     row.write(&mut chunk[offset..]).expect("the row keeps its length");
                 }
                 offset += row.bytes();

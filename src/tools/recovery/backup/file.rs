@@ -5,7 +5,7 @@
 //! names what was left. A stream that was cut short lacks its last block, so no command takes it for whole.
 
 use std::fs::{self, File};
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _, Read};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,7 @@ use ordain_server::startup::permissions::{hand_over, parent};
 use ordain_types::Instance;
 use tempfile::TempPath;
 
+use super::enclosed::{Collector, Enclosed};
 use crate::error::Error;
 use crate::notices::Notices;
 use crate::resources::has_memory;
@@ -66,15 +67,39 @@ fn open(path: &Path) -> io::Result<File> {
     Ok(pipe)
 }
 
-/// Verifies and loads a backup, or the file of a successor.
+/// All that a backup holds, or the file of a successor.
+pub struct Loaded {
+    pub header: Header,
+    pub state: RecoveredState,
+    pub enclosed: Option<Enclosed>,
+}
+
+/// Verifies a backup or the file of a successor, and loads its ledger.
 pub fn read(path: &Path) -> Result<(Header, RecoveredState), Error> {
+    read_by(path, |file| backup::read(file, ordain_client::seed(), has_memory))
+}
+
+/// Like [`read`], and also gives access to the archive files within it.
+pub fn load(path: &Path) -> Result<Loaded, Error> {
+    read_by(path, |file| {
+        let mut collector = Collector::new(is_standard(path) || is_pipe(path));
+        let (header, state) =
+            backup::read_with_files(&file, ordain_client::seed(), has_memory, &mut |found| collector.add(&found))?;
+        Ok(Loaded { header, state, enclosed: collector.finish(name_of(path).into(), file) })
+    })
+}
+
+fn name_of(path: &Path) -> String {
+    if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() }
+}
+
+/// Opens the path for `read`, and puts any failure into words.
+fn read_by<T>(path: &Path, read: impl FnOnce(File) -> Result<T, BackupError>) -> Result<T, Error> {
     if is_standard(path) && io::stdin().is_terminal() {
         return Err(Error::usage("standard input is a terminal; redirect it, as in `< monday.backup`"));
     }
-    let read =
-        open(path).map_err(BackupError::Io).and_then(|file| backup::read(file, ordain_client::seed(), has_memory));
-    let name = if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() };
-    read.map_err(|error| match error {
+    let name = name_of(path);
+    open(path).map_err(BackupError::Io).and_then(read).map_err(|error| match error {
         BackupError::Io(cause) => Error::io(name, cause),
         BackupError::NoBackup if is_standard(path) || is_pipe(path) => {
             Error::usage(format!("{name}: the input is empty, or is not a backup; check the command before the pipe"))
@@ -174,10 +199,14 @@ fn lock_in_place(file: &File, path: &Path) -> bool {
 
 /// Copies any file into a directory, for that directory's owner. It replaces a file of that name once it is synced.
 pub(crate) fn copy_into(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
-    let path = dir.join(format!(".{name}"));
     // Whatever lies beyond the greatest size of an archive's file is junk, and could fill the disk.
     let most = if Name::parse(name).is_some() { FILE_MAX.into() } else { u64::MAX };
-    let mut source = regular::open(from)?.take(most);
+    write_into(regular::open(from)?.take(most), dir, name)
+}
+
+/// Like [`copy_into`], for the contents of a file.
+pub(crate) fn write_into(mut source: impl Read, dir: &Path, name: &str) -> io::Result<()> {
+    let path = dir.join(format!(".{name}"));
     let mut copy = create_draft(&path)?;
     let draft = TempPath::try_from_path(path)?;
     io::copy(&mut source, &mut copy)?;
@@ -223,6 +252,13 @@ impl<'a> Draft<'a> {
             None => Writer::new(self.file.try_clone()?, self.header)?,
         };
         self.writer.insert(writer).rows(rows)
+    }
+
+    /// Adds an archive file, after all rows.
+    pub fn enclose(&mut self, name: Name, bytes: &[u8]) -> io::Result<()> {
+        self.writer.as_mut().ok_or(io::ErrorKind::UnexpectedEof)?.enclose(&name.to_string(), bytes)?;
+        // One long sync at the end would stall a journal on the same disk.
+        self.sync()
     }
 
     pub fn sync(&self) -> io::Result<()> {

@@ -1,4 +1,6 @@
 //! Finds out whether the files of an archive are whole. `ordain journal check`, `export` and `copy` all judge by this.
+//!
+//! It also finds out whether a backup has all that its cursors need.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -8,11 +10,15 @@ use ordain_archive::Name;
 use ordain_archive::chain::Fork;
 use ordain_archive::holdings::Numbers;
 use ordain_archive::offline::{Branch, BranchStatus, numbers_in};
+use ordain_protocol::restore::RecoveredState;
 use ordain_types::{Instance, NodeId};
 use ordain_wire::transaction::TransactionView;
 
+use super::enclosed::Enclosed;
 use crate::archives::{Archives, list_of};
 use crate::error::Error;
+use crate::notices::Notices;
+use crate::rules::inherited::InheritedArchives;
 
 /// Why some files are not whole.
 #[derive(Debug)]
@@ -139,4 +145,26 @@ pub fn survey(archives: &mut Archives) -> Result<(Vec<Branch>, Vec<Flaw>), Error
         flaws.push(Flaw::Empty);
     }
     Ok((branches, flaws))
+}
+
+/// What the archive files within some backups hold of a ledger's history.
+pub fn inherited_from(
+    backups: impl IntoIterator<Item = Enclosed>,
+    state: &RecoveredState,
+    notices: Notices,
+) -> Result<InheritedArchives, Error> {
+    let mut archives = Archives::default();
+    archives.add_enclosed(backups)?;
+    InheritedArchives::of(archives, state, notices)
+}
+
+/// What the cursors would be missing after a restore from this backup alone, in words.
+pub fn missing_in(
+    state: &mut RecoveredState,
+    enclosed: Option<Enclosed>,
+    notices: Notices,
+) -> Result<Option<String>, Error> {
+    state.settle_backlogs();
+    let lacking = inherited_from(enclosed, state, notices)?.lacking;
+    Ok((!lacking.is_empty()).then(|| lacking.to_string()))
 }

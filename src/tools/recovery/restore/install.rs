@@ -18,7 +18,6 @@ use ordain_types::{Instance, ServerId, ServerSet};
 
 use super::receipts::Receipts;
 use super::stopped::{Next, Stopped};
-use super::transfer::dir_beside;
 use crate::archives::Archives;
 use crate::backup::file;
 use crate::error::{Error, misused};
@@ -80,8 +79,8 @@ impl Plan<'_> {
 
 impl<'a> Install<'a> {
     /// Locks the servers, and decides what each gets.
-    /// `file_state` is the ledger that was read from the file.
-    pub fn plan(self, file_state: RecoveredState) -> Result<Plan<'a>, Error> {
+    /// `file_state` is the ledger that was read from the file, and `archives` has the archive files within it.
+    pub fn plan(self, file_state: RecoveredState, archives: Archives) -> Result<Plan<'a>, Error> {
         let site = self.site;
         if self.intent == Intent::Install && file_state.servers() != site.servers() {
             return Err(misused(format!(
@@ -109,7 +108,7 @@ impl<'a> Install<'a> {
         }
         let mut first_state = None;
         if gives_first_state {
-            let inherited = self.inherited(&file_state)?;
+            let inherited = self.inherited(&file_state, archives)?;
             // The restore has made the successor already. This only rebuilds it from its file.
             let successor = Successor::again(file_state).expect("it has the servers of a configuration");
             first_state = Some(FirstState { successor, servers: founders, inherited });
@@ -174,11 +173,10 @@ impl<'a> Install<'a> {
         checked.map_err(|error| error.advise(format!("To discard that journal instead, add --yes {parent}")))
     }
 
-    /// What the archives of this host, and the directory beside the file, hold for the successor.
-    fn inherited(&self, own: &RecoveredState) -> Result<InheritedArchives, Error> {
-        let mut archives = Archives::default();
-        for dir in self.site.archive_dirs().iter().chain([&dir_beside(self.file)]) {
-            archives.add_found(dir, self.site.notices);
+    /// What the archives of this host, and those within the file, hold for the successor.
+    fn inherited(&self, own: &RecoveredState, mut archives: Archives) -> Result<InheritedArchives, Error> {
+        for dir in self.site.archive_dirs() {
+            archives.add_found(&dir, self.site.notices);
         }
         let inherited = InheritedArchives::of(archives, own, self.site.notices)?;
         if let Some(dispute) = inherited.dispute() {
@@ -187,11 +185,11 @@ impl<'a> Install<'a> {
                  of the second history, save its archive files elsewhere"
             ));
         }
+        // The restore has put all that it found into the file, and was told to accept this gap.
         if let Some(lack) = inherited.lack() {
             self.site.notices.warn(format_args!(
-                "{lack}. If no other restored server has those transactions, the readers will miss them. Copy the \
-                 missing files into archive.dir. Look for them in the original cluster's archive, or in the `.needed` \
-                 directory that `ordain restore` created next to its output file"
+                "{lack}. If no other restored server has those transactions, the readers will miss them. If you find \
+                 the missing files in the original cluster's archive, copy them into archive.dir"
             ));
         }
         Ok(inherited)

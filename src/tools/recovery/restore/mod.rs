@@ -19,11 +19,12 @@ use ordain_types::{Cut, Instance, OrderNo, ServerId, ServerSet};
 
 use self::install::{Install, Installed};
 use self::read::Directories;
-use self::transfer::{Transfer, dir_beside};
+use crate::archives::Archives;
 use crate::backup::file::{self, Draft};
 use crate::error::{Error, misused};
 use crate::paths::{is_same_path, quoted};
 use crate::rules::Request;
+use crate::rules::inherited::InheritedArchives;
 use crate::rules::install::Intent;
 use crate::rules::parent::Parent;
 use crate::rules::plan::{Approved, Host, Plan};
@@ -65,6 +66,8 @@ pub struct SuccessorFile {
     pub path: PathBuf,
     pub header: Header,
     pub state: RecoveredState,
+    /// The archive files within it.
+    pub archives: Archives,
 }
 
 impl Restore<'_> {
@@ -124,7 +127,12 @@ impl Restore<'_> {
         if let [path] = self.sources
             && self.out.is_none()
         {
-            let file = SuccessorFile { path: path.clone(), header, state: parent.sources.recovered };
+            let file = SuccessorFile {
+                path: path.clone(),
+                header,
+                state: parent.sources.recovered,
+                archives: parent.archives,
+            };
             return Ok(Task::Install(Box::new(file)));
         }
         let instance = header.instance;
@@ -159,9 +167,6 @@ impl Restore<'_> {
         }
         for dir in &state_dirs {
             parent.archives.add_found_under(dir, notices);
-        }
-        for source in self.sources {
-            parent.archives.add_found(&dir_beside(source), notices);
         }
 
         let instance = Instance::new(ordain_client::seed().max(1));
@@ -214,7 +219,8 @@ impl Restore<'_> {
         };
         let has_same_server_count = state.servers() == self.site.servers();
         if is_same_request && has_same_server_count && self.cut_from_sources(header.parent)?.is_none_or(fits_cut) {
-            return Ok(SuccessorFile { path, header, state });
+            // That restore has filled the servers' archives before it wrote the file, which therefore has none.
+            return Ok(SuccessorFile { path, header, state, archives: Archives::default() });
         }
         let finish = if has_same_server_count {
             format!("Finish it with `{}`", self.install_command(&path))
@@ -257,33 +263,19 @@ impl Restore<'_> {
         command
     }
 
-    /// Writes the successor's file. Returns the directory with the archive files that cursors need, if there is one.
-    pub fn write_out(&self, approved: &Approved, out: &Path) -> Result<Option<PathBuf>, Error> {
+    /// Writes the successor's file, with the archive files that cursors need.
+    pub fn write_out(&self, approved: &Approved, out: &Path) -> Result<(), Error> {
         let Approved { header, successor, inherited } = approved;
         let notices = self.site.notices;
         self.end_standbys(successor)?;
-        let needed = inherited.needed();
-        let mut beside = None;
-        if !needed.is_empty() && file::is_standard(out) {
-            notices.warn(format_args!(
-                "archive files cannot be sent through a pipe, but registered readers still need transactions {needed} \
-                 from the archive. Before the servers start, copy those files into archive.dir on at least one server, \
-                 or the readers will miss those transactions"
-            ));
-        } else if !needed.is_empty() {
-            // These come first: once the file exists, a repeat says that the restore is done.
-            inherited.copy_needed(&dir_beside(out), Transfer::LinkIfPossible)?;
-            beside = Some(dir_beside(out));
-        }
-        let left = inherited.held().without(needed);
+        let left = inherited.held().without(inherited.needed());
         if !left.is_empty() {
             notices.note(format_args!(
                 "transactions {left} remain only in the old archive, because no registered reader needs them. To keep \
                  them on the new hosts, copy the old archive's files into archive.dir on at least one server"
             ));
         }
-        save(successor, header, out)?;
-        Ok(beside)
+        save(successor, header, Some(inherited), out)
     }
 
     /// Installs all servers, which are on this host.
@@ -299,7 +291,7 @@ impl Restore<'_> {
         // The archives come first: once the file exists, a repeat only installs that.
         inherited.give_to(&site.config, ServerSet::all(site.servers()), site.notices)?;
         permissions::make_dir(&dir).map_err(|cause| Error::file("state_dir", &dir, cause))?;
-        save(&successor, &header, &file)?;
+        save(&successor, &header, None, &file)?;
         install.apply(servers, Some(&successor)).map_err(|error| error.advise("Then repeat this command"))
     }
 }
@@ -338,11 +330,25 @@ pub fn begun(instance: Instance, cut: Cut) -> String {
     format!("instance {instance} continues {} after number {}{loss}", cut.parent, cut.order)
 }
 
-fn save(successor: &Successor, header: &Header, file: &Path) -> Result<(), Error> {
+/// Writes the file of a successor, and encloses what cursors need of `inherited`.
+fn save(
+    successor: &Successor,
+    header: &Header,
+    inherited: Option<&InheritedArchives>,
+    file: &Path,
+) -> Result<(), Error> {
     let failed = |cause| Error::file("the restore's output file", file, cause);
     let mut draft = Draft::new(file, header).map_err(failed)?;
     for rows in successor.rows() {
         draft.rows(rows).map_err(failed)?;
+    }
+    if let Some(inherited) = inherited {
+        inherited.enclose_needed(&mut draft).map_err(|cause| {
+            Error::io(
+                format!("copying the archive files that registered readers still need to {}", file.display()),
+                cause,
+            )
+        })?;
     }
     draft.finish().map_err(failed)
 }

@@ -18,7 +18,9 @@ use ordain_server::startup::lineage_file::LineageFile;
 use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
 
 use crate::archives::Archives;
-use crate::backup::{file, folder};
+use crate::backup::enclosed::Enclosed;
+use crate::backup::file::{self, Loaded};
+use crate::backup::folder;
 use crate::error::{Error, misused, refused};
 use crate::notices::Notices;
 use crate::paths::dirs_under;
@@ -40,6 +42,14 @@ pub struct Directories {
     pub(super) in_use: Option<PathBuf>,
     /// Whether none of their journals is damaged.
     pub is_whole: bool,
+}
+
+/// What some journals and backups hold.
+pub struct Gathered {
+    pub sources: Sources,
+    pub directories: Directories,
+    /// The archive files within the backups.
+    pub enclosed: Vec<Enclosed>,
 }
 
 /// Reads all sources, and brings the parent to the cut. Journals and backups of any instance but `only` are passed
@@ -78,8 +88,12 @@ pub(super) fn parent(
              sequence number. Add a backup as a source, even if it is old",
         ));
     }
-    let (sources, directories) = journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;
-    Ok((Parent::at_cut(sources, archives, choice.as_ref(), request, notices)?, directories))
+    let Gathered { sources, directories, enclosed } =
+        journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;
+    let mut parent = Parent::at_cut(sources, archives, choice.as_ref(), request, notices)?;
+    // A backup's archive files have no say in where the cut lies, since they end where its ledger ends.
+    parent.archives.add_enclosed(enclosed)?;
+    Ok((parent, directories))
 }
 
 /// Returns the backups in the directories among `paths`. A directory that has any is taken out of `state_paths`, and
@@ -170,7 +184,7 @@ pub fn journals_and_backups(
     config: Option<&Config>,
     only: Option<Instance>,
     notices: Notices,
-) -> Result<(Sources, Directories), Error> {
+) -> Result<Gathered, Error> {
     if paths.iter().filter(|path| file::is_standard(path)).count() > 1 {
         return Err(Error::usage("standard input can be read only once; give `-` only once"));
     }
@@ -186,8 +200,9 @@ pub fn journals_and_backups(
     let is_whole = journals.describe(notices);
 
     let mut newest = Newest::new(notices);
+    let mut enclosed = Vec::new();
     for path in files {
-        let (header, recovered) = match file::read(path) {
+        let Loaded { header, state: recovered, enclosed: files_within } = match file::load(path) {
             // Going on without it could lose more than the operator knows.
             Err(error) if paths.len() > 1 => {
                 return Err(error.advise("To restore from the other sources, omit this source"));
@@ -198,6 +213,7 @@ pub fn journals_and_backups(
         notices.note(format_args!("{}: {what}; {}", path.display(), extent(&recovered)));
         if only.is_none_or(|only| only == header.instance) {
             newest.add_file(path.clone(), header, recovered)?;
+            enclosed.extend(files_within);
         }
     }
     // Each server's own journal is a source. Any other, such as one that lies aside, counts only if it reaches further.
@@ -206,7 +222,7 @@ pub fn journals_and_backups(
     if paths != [sources.newest.clone()] {
         notices.note(format_args!("the newest source is {}", sources.newest.display()));
     }
-    Ok((sources, Directories { state_dirs, in_use, is_whole }))
+    Ok(Gathered { sources, directories: Directories { state_dirs, in_use, is_whole }, enclosed })
 }
 
 /// Keeps each journal once: a state directory and its journal.dir may both be given.

@@ -1,35 +1,27 @@
 //! Copies inherited archive files: all that cursors need, and as many more as there is room for.
 //!
-//! **Invariant**: what is needed is in the directory, whole and synced, or the command fails.
+//! **Invariant**: what is needed is in the directory or the file, whole and synced, or the command fails.
 //! **Why only some archives give more.** Clients wait during a restore, so history that no cursor needs is copied only
 //! from the archives that the operator has given.
 
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::path::Path;
 
 use ordain_archive::chain::Piece;
 use ordain_archive::offline::{cover, numbers_in};
-use ordain_archive::{Dir, Files as _};
+use ordain_archive::{Dir, Files as _, Memory};
 use ordain_server::config::Config;
 use ordain_server::startup::permissions;
 use ordain_stats::backlogs::size;
 use ordain_types::{ServerId, ServerSet};
 
-use crate::backup::file;
+use crate::backup::enclosed::store_closed_files;
+use crate::backup::file::{self, Draft};
 use crate::error::Error;
 use crate::notices::Notices;
 use crate::paths::{sync_dir, sync_found};
 use crate::rules::inherited::InheritedArchives;
-
-/// How a file gets into a directory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Transfer {
-    /// For a file that is kept. As a link, one bad sector would take both it and its original.
-    Copy,
-    /// For one that only passes through. A link takes neither time nor room.
-    LinkIfPossible,
-}
 
 impl InheritedArchives {
     fn pieces_in(&self, dir: &Path) -> Vec<&Piece> {
@@ -42,14 +34,25 @@ impl InheritedArchives {
         cover(&self.pieces, &self.needed().without(&numbers_in(self.pieces_in(dir))))
     }
 
+    /// Puts the needed files into a successor's file, which is then enough to install it on any host.
+    pub(crate) fn enclose_needed(&self, draft: &mut Draft<'_>) -> io::Result<()> {
+        let mut memory = Memory::default();
+        self.archives.unarchived.write(&mut memory, self.instance, ordain_client::seed())?;
+        store_closed_files(&mut memory, &mut |name, bytes| draft.enclose(name, bytes))?;
+        for piece in cover(&self.pieces, self.needed()) {
+            draft.enclose(piece.name, &self.archives.bytes_of(piece)?)?;
+        }
+        Ok(())
+    }
+
     /// Gives a directory the needed files that it lacks.
-    pub(crate) fn copy_needed(&self, dir: &Path, transfer: Transfer) -> Result<(), Error> {
+    pub(crate) fn copy_needed(&self, dir: &Path) -> Result<(), Error> {
         self.write_unarchived(dir).map_err(|cause| {
             Error::io(format!("writing to {} (transactions that registered readers still need)", dir.display()), cause)
         })?;
         self.sync_needed_in(dir).map_err(|cause| Error::io(format!("syncing {}", dir.display()), cause))?;
         let pieces = self.needed_in(dir);
-        self.copy(&pieces, dir, transfer).map_err(|cause| {
+        self.copy(&pieces, dir).map_err(|cause| {
             let bytes = size(bytes_of(&pieces));
             Error::io(
                 format!("copying {bytes} to {} (archive files that registered readers still need)", dir.display()),
@@ -83,7 +86,7 @@ impl InheritedArchives {
     pub(crate) fn give_to(&mut self, config: &Config, servers: ServerSet, notices: Notices) -> Result<(), Error> {
         // They may share a disk, so each gets what it needs before any gets more.
         for id in servers {
-            self.copy_needed(&config.archive_dir(id), Transfer::Copy)?;
+            self.copy_needed(&config.archive_dir(id))?;
         }
         for id in servers {
             self.give_history(config, id, notices)?;
@@ -121,7 +124,7 @@ impl InheritedArchives {
             left_out = left_out.without(&numbers_in(&sound));
             chosen.push(piece);
         }
-        self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
+        self.copy(&chosen, &dir).map_err(failed)?;
         if !left_out.is_empty() {
             notices.note(format_args!(
                 "transactions {left_out} are not copied to server {id}, because their archive files are damaged or the \
@@ -135,7 +138,13 @@ impl InheritedArchives {
     /// Warns if a server has no archive, or if cursors need more than its `limit` of bytes.
     fn warn_if_archive_too_small(&self, id: ServerId, limit: u64, notices: Notices) {
         let needed_bytes = bytes_of(&cover(&self.pieces, self.needed()));
-        if limit == 0 {
+        if limit == 0 && needed_bytes > 0 {
+            notices.warn(format_args!(
+                "server {id} has no archive (archive.size is 0), but registered readers still need {} of archive files. \
+                 The files are kept in archive.dir, and those readers wait until you set archive.size",
+                size(needed_bytes)
+            ));
+        } else if limit == 0 {
             notices.warn(format_args!(
                 "server {id} has no archive (archive.size is 0), so it keeps only the transactions that fit in memory"
             ));
@@ -148,21 +157,13 @@ impl InheritedArchives {
         }
     }
 
-    fn copy(&self, pieces: &[&Piece], dir: &Path, transfer: Transfer) -> io::Result<()> {
+    fn copy(&self, pieces: &[&Piece], dir: &Path) -> io::Result<()> {
         if pieces.is_empty() {
             return Ok(());
         }
         permissions::make_dir(dir)?;
         for piece in pieces {
-            let name = piece.name.to_string();
-            let from = self.archives.dir_of(piece).join(&name);
-            // An open file may still change.
-            let may_link = transfer == Transfer::LinkIfPossible && piece.name.has_index();
-            if may_link && fs::hard_link(from.canonicalize()?, dir.join(&name)).is_ok() {
-                sync_found(&from)?;
-            } else {
-                file::copy_into(&from, dir, &name)?;
-            }
+            file::write_into(&self.archives.bytes_of(piece)?[..], dir, &piece.name.to_string())?;
         }
         sync_dir(dir)
     }
@@ -180,9 +181,4 @@ fn spare_room(archive_dir: &Path, journal_dir: &Path) -> io::Result<u64> {
     // The journal is written afterwards, and matters more.
     let is_shared = archive_disk.metadata()?.dev() == existing(journal_dir).metadata()?.dev();
     Ok(if is_shared { room / 2 } else { room - room / 16 })
-}
-
-/// Where the archive files that cursors need lie, beside the file of a successor.
-pub(crate) fn dir_beside(file: &Path) -> PathBuf {
-    file.with_added_extension("needed")
 }

@@ -10,25 +10,19 @@ use ordain_archive::chain::Piece;
 use ordain_archive::holdings::{Extent, Numbers, Survey};
 use ordain_archive::offline::{History, Rival, numbers_in};
 use ordain_archive::rules::held::survey;
-use ordain_archive::{Dir, Files, Loose};
+use ordain_archive::{Files, Loose};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::RecoveredState;
-use ordain_types::{Instance, NodeId, OrderNo};
-use ordain_wire::data::cursor::CursorId;
+use ordain_types::{Instance, OrderNo};
 use ordain_wire::transaction::TransactionView;
 
 use crate::archives::{Archives, lineage_of, list_of};
 use crate::error::Error;
 use crate::notices::Notices;
-
-/// So many participants are named in a message.
-const NAMED_MAX: usize = 3;
-
-/// Numbers in the sequence of each participant, or with `None` in the whole order.
-type Sequences = BTreeMap<Option<NodeId>, Numbers>;
+use crate::sequences::{Checklist, Sequences};
 
 /// What some archives hold of a ledger's history.
-pub struct InheritedArchives<F = Dir> {
+pub struct InheritedArchives<F = Box<dyn Files>> {
     pub(crate) archives: Archives<F>,
     /// Those that begin at or before the cut.
     pub(crate) pieces: Vec<Piece>,
@@ -37,7 +31,7 @@ pub struct InheritedArchives<F = Dir> {
     /// The order numbers that the successor must get.
     needed: Numbers,
     /// What cursors need, and neither the files nor the ledger have.
-    lacking: Sequences,
+    pub(crate) lacking: Sequences,
     /// The piece that goes furthest beyond the cut.
     furthest: Option<Piece>,
     /// A newer branch that contradicts the ledger.
@@ -70,7 +64,7 @@ impl<F: Files> InheritedArchives<F> {
             instance: recovered.instance(),
             cut,
             needed: Numbers::default(),
-            lacking: Sequences::new(),
+            lacking: Sequences::default(),
             furthest,
             rival,
         };
@@ -153,27 +147,31 @@ impl<F: Files> InheritedArchives<F> {
 
     /// The numbers that cursors need, and that neither `self.archives` nor the ledger has.
     fn find_lacking(&mut self, ledger: &Ledger, first_needed: u64) -> Result<Sequences, Error> {
-        let mut found: Sequences =
-            ledger.sequences_in_archives().map(|(participant, _)| (participant, Numbers::default())).collect();
+        let mut checklist = Checklist::new(ledger.sequences_in_archives().collect());
+        let mut note = |transaction: &TransactionView<'_>| {
+            checklist.note(transaction.order.get(), transaction.parts().map(|(id, seq)| (id, seq.get())));
+        };
         // A number may be in three places: among the unarchived transactions, in a file, or in a retained record.
         for transaction in self.archives.unarchived.transactions() {
-            note_transaction(&mut found, &transaction);
+            note(&transaction);
         }
-        let mut visit = |transaction: &TransactionView<'_>| {
-            note_transaction(&mut found, transaction);
+        self.follow(first_needed, &mut |transaction| {
+            note(transaction);
             ControlFlow::Continue(())
-        };
-        self.archives.read(|copies| copies.follow(&self.pieces, first_needed, &mut visit))?;
+        })?;
         for record in (ledger.retained_from().get()..=self.cut).filter_map(|order| ledger.record(OrderNo::new(order))) {
-            note_number(&mut found, None, record.order().get());
-            for part in record.parts() {
-                note_number(&mut found, Some(part.id), part.seq.get());
-            }
+            checklist.note(record.order().get(), record.parts().map(|part| (part.id, part.seq.get())));
         }
-        let lacking = ledger
-            .sequences_in_archives()
-            .map(|(participant, needed)| (participant, Numbers::from(needed).without(&found[&participant])));
-        Ok(lacking.filter(|(_, numbers)| !numbers.is_empty()).collect())
+        Ok(checklist.missing())
+    }
+
+    /// Visits the transactions in the files once each, in their order, from the number `first` on.
+    pub fn follow(
+        &mut self,
+        first: u64,
+        visit: &mut dyn FnMut(&TransactionView<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
+        self.archives.read(|copies| copies.follow(&self.pieces, first, visit))
     }
 
     /// All numbers up to the cut that the archives hold.
@@ -209,35 +207,11 @@ impl<F: Files> InheritedArchives<F> {
     }
 
     /// What cursors need and would not get, in words.
-    pub(crate) fn lack(&self) -> Option<String> {
+    #[must_use]
+    pub fn lack(&self) -> Option<String> {
         if self.lacking.is_empty() {
             return None;
         }
-        let named = self.lacking.iter().take(NAMED_MAX);
-        let mut parts: Vec<_> = named
-            .map(|(participant, numbers)| format!("numbers {numbers} of {}", CursorId::unnamed(*participant)))
-            .collect();
-        if self.lacking.len() > NAMED_MAX {
-            parts.push(format!("some transactions of {} more participants", self.lacking.len() - NAMED_MAX));
-        }
-        Some(format!(
-            "registered readers still need transactions that the available archives lack: {}",
-            parts.join("; ")
-        ))
-    }
-}
-
-/// Notes a transaction's order number, and its number in the sequence of each participant.
-fn note_transaction(found: &mut Sequences, transaction: &TransactionView<'_>) {
-    note_number(found, None, transaction.order.get());
-    for (participant, seq) in transaction.parts() {
-        note_number(found, Some(participant), seq.get());
-    }
-}
-
-/// Adds a number to its sequence, if that is one of those in `found`.
-fn note_number(found: &mut Sequences, sequence: Option<NodeId>, number: u64) {
-    if let Some(numbers) = found.get_mut(&sequence) {
-        numbers.insert(number..=number);
+        Some(format!("registered readers still need transactions that the available archives lack: {}", self.lacking))
     }
 }

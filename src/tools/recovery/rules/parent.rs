@@ -1,8 +1,8 @@
 //! Brings the parent's ledger to the cut.
 
+use ordain_archive::Files;
 use ordain_archive::chain::Piece;
 use ordain_archive::offline::Lineage;
-use ordain_archive::{Dir, Files};
 use ordain_types::{Instance, OrderNo, Timestamp};
 
 use super::choice::{Backup, Choice};
@@ -14,7 +14,7 @@ use crate::error::{Error, refused};
 use crate::notices::Notices;
 
 /// An instance, as far as a successor will continue it.
-pub struct Parent<F = Dir> {
+pub struct Parent<F = Box<dyn Files>> {
     pub sources: Sources,
     pub archives: Archives<F>,
     /// The time of the first transaction after the cut, if an archive has it.

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use ordain_archive::{Dir, Files};
+use ordain_archive::Files;
 use ordain_journal::Storage;
 use ordain_journal::backup::Header;
 use ordain_protocol::restore::{RecoveredState, Successor};
@@ -32,7 +32,7 @@ pub struct Host<S> {
 }
 
 /// What a restore would do.
-pub struct Plan<F = Dir> {
+pub struct Plan<F = Box<dyn Files>> {
     /// The parent, at the cut.
     pub recovered: RecoveredState,
     /// The source that reaches the cut.
@@ -49,7 +49,7 @@ pub struct Plan<F = Dir> {
 }
 
 /// A restore that may be executed.
-pub struct Approved<F = Dir> {
+pub struct Approved<F = Box<dyn Files>> {
     pub header: Header,
     pub successor: Successor,
     pub inherited: InheritedArchives<F>,
@@ -85,7 +85,7 @@ impl<F: Files> Plan<F> {
         if stopped.is_ok() {
             left_behind.check(is_lossless, notices)?;
             check_lost_branch(&inherited, is_lossless, notices)?;
-            check_cursor_needs(&inherited, is_lossless, notices)?;
+            check_cursor_needs(&inherited, request, notices)?;
             warn_of_cursors(recovered.ledger(), notices);
             // If --to has set the cut, the operator has chosen to lose what follows.
             if first_lost_at.is_none() {
@@ -220,20 +220,25 @@ fn check_later_archive<F: Files>(
     Ok(())
 }
 
-/// If cursors need transactions that no source has, a restore that promises to lose nothing fails, and any other warns.
+/// Fails if cursors need transactions that no source has, unless the operator allows such gaps.
 fn check_cursor_needs<F: Files>(
     inherited: &InheritedArchives<F>,
-    is_lossless: bool,
+    request: Request<'_>,
     notices: Notices,
 ) -> Result<(), Error> {
     let Some(lack) = inherited.lack() else { return Ok(()) };
     let fix = "Add a server's archive.dir (or a copy of it) as a source";
-    if is_lossless {
-        return Err(refused(format!("{lack}. {fix}, or restore without --lossless")));
+    if request.is_lossless {
+        return Err(refused(format!("{lack}. {fix}, or restore with --allow-gaps instead of --lossless")));
+    }
+    if !request.allows_gaps {
+        return Err(refused(format!(
+            "{lack}. {fix}. If no copy of those transactions is left, add --allow-gaps to restore without them"
+        )));
     }
     notices.warn(format_args!(
-        "{lack}. {fix}. Otherwise the readers will miss those transactions, unless a server in the restored cluster \
-         already has them"
+        "{lack}. Those readers will get an error when they reach the gap, unless you copy the missing archive files \
+         into a server's archive.dir"
     ));
     Ok(())
 }

@@ -24,6 +24,8 @@ impl Point {
 pub struct Request<'a> {
     pub to: Option<Point>,
     pub is_lossless: bool,
+    /// The operator accepts that cursors miss transactions which no source has.
+    pub allows_gaps: bool,
     /// The instances that have ended.
     pub confirmed: &'a [Instance],
 }

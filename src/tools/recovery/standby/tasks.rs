@@ -20,7 +20,6 @@ use super::machine::{Listing, Settings};
 use super::report::Stop;
 use super::verifier::Subject;
 use crate::backup::fetch::{Source, explain};
-use crate::notices::Notices;
 
 /// The name of a backup until the follower has accepted it.
 pub(super) const DRAFT: &str = "backup.partial";
@@ -166,9 +165,7 @@ impl TaskContext {
     }
 
     fn source(&self, server: ServerId, instance: Instance) -> Source<'_> {
-        // The follower fetches all that a backup's cursors need, so a notice about them would be in error.
-        let notices = Notices::IGNORED;
-        Source { connector: &self.connector, server, instance, timeout: self.settings.timeout, notices }
+        Source { connector: &self.connector, server, instance, timeout: self.settings.timeout }
     }
 
     /// Writes, syncs and loads the draft of a backup. The servers are tried in turn, from the one with index `first`.

@@ -96,7 +96,8 @@ impl World {
         cluster.cut_all_power();
         let old_order = cluster.order.clone();
         let confirmed = [cluster.settings.remembered];
-        let request = Request { confirmed: &confirmed, ..Request::default() };
+        // The backup is an old journal, so it has no archive files.
+        let request = Request { confirmed: &confirmed, allows_gaps: true, ..Request::default() };
         let command = operator::Restore { request, backups: vec![backup], ..Default::default() };
         let file = cluster.try_restore(&command)?.map_err(|refusal| needless(&refusal))?;
         let install = operator::Install::at_once(&file);

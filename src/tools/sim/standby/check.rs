@@ -178,6 +178,8 @@ impl World {
 
         let former = self.promises.former_order.as_deref().filter(|former| is_prefix_of(ledger, former));
         let unmet = unmet_needs(&plan, former.unwrap_or(&self.cluster.order));
+        let is_noticed = unmet.is_empty() || plan.inherited.lack().is_some();
+        hold!(is_noticed, "I61", "a restore would not refuse, although a cursor needs the missing numbers {unmet:?}");
         // Only the first backup may be restored before the files have its needs.
         if let Some(lost) = unmet.first().filter(|_| self.promises.acked.is_some()) {
             let what = format!("a restored cursor needs number {lost}, which a standby that has been ready lacks");

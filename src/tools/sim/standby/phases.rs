@@ -298,8 +298,9 @@ impl World {
         } else {
             let confirmed = [self.cluster.settings.remembered];
             let is_lossless = how == Ending::LosslessRestore;
-            let mut command =
-                Restore { request: Request { confirmed: &confirmed, is_lossless, to: None }, ..Restore::default() };
+            // The backup is an old journal, so it has no archive files.
+            let request = Request { confirmed: &confirmed, is_lossless, allows_gaps: !is_lossless, to: None };
+            let mut command = Restore { request, ..Restore::default() };
             if is_lossless {
                 let hosts = ServerSet::all(self.cluster.settings.servers).into_iter().zip(&self.cluster.machines);
                 command.state_dirs = hosts.map(|(id, machine)| StateDir::with(id, &machine.journal)).collect();

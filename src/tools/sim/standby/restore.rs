@@ -65,7 +65,8 @@ pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng)
         let sources = newest.finish::<JournalDisk>(Vec::new())?;
         let parent = Parent::at_cut(sources, archives, Some(&choice), request, NOTICES)?;
         let confirmed = [parent.sources.recovered.instance()];
-        let request = Request { confirmed: &confirmed, ..request };
+        // The checks judge a gap themselves, since only a standby that has been ready must have none (I61).
+        let request = Request { confirmed: &confirmed, allows_gaps: true, ..request };
 
         let header = Header { instance, parent: confirmed[0], servers: servers.to_vec(), ..Header::default() };
         let host =
