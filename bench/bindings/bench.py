@@ -29,7 +29,9 @@ def main(mode: str, seconds: float, verb: str = "") -> None:
         begun, times = time.monotonic(), [0.0]
         if mode == "many":
             many = client.call_many if verb == "call" else client.send_many
-            done = sum(outcome.error is None for outcome in many(transactions(begun + seconds, verb)))
+            # As in the other languages, the transactions are independent.
+            outcomes = many(transactions(begun + seconds, verb), in_order=False)
+            done = sum(outcome.error is None for outcome in outcomes)
         else:
             one = client.call if verb == "call" else client.send
             for tx, participants, data in transactions(begun + seconds, verb):

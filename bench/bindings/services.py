@@ -84,7 +84,7 @@ def trial(
         if in_flight == 1:
             results = [client.call(*request) for request in requests()]
         else:
-            results = [reply.result() for reply in client.call_many(requests())]
+            results = [reply.result() for reply in client.call_many(requests(), in_order=False)]
         return len(results) / (time.monotonic() - begun)
 
 

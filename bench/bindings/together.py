@@ -121,7 +121,7 @@ class Bank:
             # Connecting is not measured, and neither is a shard that is still busy with the last turn's calls.
             self._wait_applied(client)
             begun = time.monotonic()
-            for reply in client.call_many(calls()):
+            for reply in client.call_many(calls(), in_order=False):
                 if isinstance(reply.error, ordain.DeclinedError):
                     declined.add(reply.user)
                 elif reply.error:

@@ -52,13 +52,13 @@ says_hello() {
   (cd "$scratch/reader" && with_cluster "$@") | grep -x '1: hello'
 }
 
-# Prints the Nth program of a language in the manual of the latest release.
-# The release's examples acknowledge, so they need the changelog's step.
+# The same for a program of the latest release. It acknowledges, so the changelog has its participant registered.
 released_says_hello() {
   # shellcheck disable=SC2016 # The inner shell expands these.
   says_hello sh -ec '"$ORDAIN" participant add 12; exec "$@"' - "$@"
 }
 
+# Prints the Nth program of a language in the manual of the latest release.
 released_program() {
   local language=$1 wanted=$2
   git show "$latest_release:docs/develop/languages.md" | nth_program "$language" "$wanted"

@@ -264,9 +264,9 @@ impl Client {
         });
     }
 
-    fn _finish(&self, py: Python<'_>) -> PyResult<()> {
-        let Some(shared) = self.sender.opened() else { return Ok(()) };
-        blocking(py, || Ok(shared.finish(check_signals))).map(drop)
+    fn _wait_for_exit(&self, py: Python<'_>) -> PyResult<Vec<Ended>> {
+        let Some(shared) = self.sender.opened() else { return Ok(Vec::new()) };
+        outcomes(py, blocking(py, || Ok(shared.finish(check_signals)))?)
     }
 
     fn _abandon(&self, channel: u64) {

@@ -3,6 +3,7 @@
 mod calls;
 mod client;
 mod convert;
+mod exit;
 mod fresh;
 mod outcomes;
 mod reading;
@@ -21,6 +22,8 @@ mod _native {
 
     #[pymodule_export]
     use super::client::Client;
+    #[pymodule_export]
+    use super::exit::_fail_at_exit;
     #[pymodule_export]
     use super::fresh::Wait;
     #[pymodule_export]

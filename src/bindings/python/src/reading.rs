@@ -78,7 +78,12 @@ impl Subscription {
     }
 
     fn is_acked(&self, py: Python<'_>) -> PyResult<bool> {
-        or_raise(py, self.0.with(|feed| Ok(feed.is_acked())))
+        or_raise(py, self.0.is_acked())
+    }
+
+    fn _ack_state(&self, py: Python<'_>) -> PyResult<Option<bool>> {
+        let (is_acked, is_refused) = or_raise(py, self.0.with(|feed| Ok((feed.is_acked(), feed.is_ack_refused()))))?;
+        Ok((is_acked || is_refused).then_some(is_acked))
     }
 
     fn silence(&self, py: Python<'_>) -> PyResult<f64> {

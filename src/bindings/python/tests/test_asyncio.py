@@ -14,6 +14,8 @@ def run(coroutine):
 
 
 def test_nothing_is_lost_when_a_server_is_killed(cluster):
+    cluster.run("participant", "add", "7")
+
     async def receive():
         got = []
         async with ordain.AsyncSubscription(*cluster.address, 7) as feed:
@@ -111,6 +113,32 @@ def test_cancelled_and_unsent_transactions_are_logged(cluster, caplog):
         assert all(tx.hex in caplog.text for tx in ids) and caplog.text.count("abandoned 4 transactions") == 1
 
     run(main())
+
+
+def test_a_block_that_gives_up_a_task_raises(cluster, monkeypatch):
+    async def main():
+        with pytest.raises(ordain.ClosedError, match="1 transactions were unfinished"):
+            async with ordain.AsyncClient(*cluster.address, timeout=60) as client:
+                cluster.signal([1, 2, 3])
+                task = asyncio.create_task(client.send(uuid4(), [1]))
+        with pytest.raises(ordain.ClosedError):
+            await task
+
+    monkeypatch.setattr(ordain._asyncio, "CLOSE_WAIT", 0.05)
+    run(main())
+
+
+def test_a_send_that_is_cancelled_before_its_turn_is_logged(cluster, caplog):
+    async def main():
+        async with ordain.AsyncClient(*cluster.address, timeout=60, in_flight_max=1) as client:
+            sent, cancelled = (asyncio.create_task(client.send(tx, [1])) for tx in ids)
+            await asyncio.sleep(0)
+            cancelled.cancel()
+            await sent
+
+    ids = [uuid4(), uuid4()]
+    run(main())
+    assert ["not sent" in text and ids[1].hex in text for text in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("bad", [bytes(64_001), b"other data"], ids=["at the client", "at the servers"])

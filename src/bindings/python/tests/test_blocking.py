@@ -77,13 +77,12 @@ def test_outcomes_before_a_bad_transaction_are_not_lost(cluster):
             next(outcomes)
 
 
-def test_outcomes_of_an_abandoned_loop_do_not_reach_the_next(cluster):
+def test_two_lists_keep_their_own_outcomes(cluster):
     with ordain.Client(*cluster.address, in_flight_max=16) as client:
         first = client.send_many((uuid4(), [1], b"") for _ in range(500))
         next(first)
         assert [outcome.user for outcome in client.send_many([(uuid4(), [1], b"")])] == [0]
-        with pytest.raises(RuntimeError):
-            list(first)
+        assert [outcome.user for outcome in first] == list(range(1, 500))
 
 
 def test_threads_share_a_client(cluster):
@@ -160,6 +159,9 @@ def test_each_bad_argument_is_named(cluster):
         (invalid, "in_flight_max", lambda: ordain.Client(servers, key, in_flight_max=0)),
         (invalid, "in_flight_max", lambda: ordain.Client(servers, key, in_flight_max=2**20)),
         (TypeError, "tx must be a uuid.UUID", lambda: client.send(str(tx), [1])),
+        (invalid, "truncated", lambda: client.send(client.new_id()[:-1], [1])),
+        (invalid, "leave out retry_token", lambda: client.send(client.new_id(), [1], retry_token=client.retry_token())),
+        (TypeError, "not iterable", lambda: client.send_many(7)),
         (TypeError, "participants must be", lambda: client.send(tx, 1)),
         (TypeError, "participants must be", lambda: client.send(tx, b"data")),
         (TypeError, "participant must be an int", lambda: client.send(tx, [1.0])),

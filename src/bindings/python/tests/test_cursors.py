@@ -30,6 +30,15 @@ def test_a_replica_moves_only_its_cursor_and_is_told_when_that_is_gone(cluster):
                 registry.add_cursor(participant, name)
 
 
+def test_waiting_for_an_acknowledgement_without_a_cursor_raises_once(cluster):
+    with ordain.Client(*cluster.address, timeout=60) as client, ordain.Subscription(*cluster.address, 9) as feed:
+        client.send(client.new_id(), [9])
+        feed.ack(feed.next_batch(timeout=60).bookmark)
+        with pytest.raises(ordain.PositionError, match="not registered"):
+            while not feed.is_acked():
+                time.sleep(0.001)
+
+
 def test_the_whole_order_has_cursors_also_with_asyncio(cluster):
     async def run():
         async with (

@@ -14,7 +14,6 @@ import sqlite3
 import subprocess
 import sys
 import time
-import uuid
 from pathlib import Path
 
 import databases
@@ -205,7 +204,7 @@ def test_the_call_of_the_concepts_returns_the_outcome_of_the_first_participant(c
         for shard in 12, 30:
             db = stack.enter_context(contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)))
             stack.enter_context(replica(cluster, db, lambda db, call, shard=shard: b"paid at %d" % shard, shard))
-        names = {"client": stack.enter_context(ordain.Client(*cluster.address, timeout=60)), "uuid": uuid}
+        names = {"client": stack.enter_context(ordain.Client(*cluster.address, timeout=60))}
         assert runpy.run_path(tmp_path / "call.py", names)["result"] == b"paid at 12"
 
 

@@ -12,6 +12,8 @@ use crate::error::{Code, Error, Result};
 
 /// A transaction that comes this soon after opening saves the program an empty batch.
 const ACK_DUE_AFTER: Span = Span::secs(1);
+/// A wait that is over at once. Unlike none at all, it makes `wait_acked` report a refusal.
+const SHORTEST_WAIT: Span = Span::new(1);
 
 fn due(subscription: &Subscription) -> LocalTime {
     let sleep = Span::new(u64::try_from(subscription.sleep_max().as_nanos()).unwrap_or(u64::MAX));
@@ -61,6 +63,20 @@ impl SharedSubscription {
                 batch.is_empty() && subscription.is_ack_due() && clock::monotonic().since(self.opened) >= ACK_DUE_AFTER;
             let ends_wait = is_late || !batch.is_empty() || (is_ack_due && ends_for_ack);
             Ok(ends_wait.then_some((batch, is_ack_due)))
+        })
+    }
+
+    /// Whether the last acknowledgement is in force.
+    ///
+    /// # Errors
+    /// If the servers have refused it, since a program that waits for it would wait for ever.
+    pub fn is_acked(&self) -> Result<bool> {
+        self.with(|subscription| {
+            if subscription.is_ack_refused() {
+                return Ok(subscription.wait_acked(SHORTEST_WAIT)?);
+            }
+            // The socket is not read here, because an event loop may be waiting for it.
+            Ok(subscription.is_acked())
         })
     }
 

@@ -21,6 +21,7 @@ from ._errors import (
     StoreError,
     UnavailableError,
 )
+from ._lists import OutcomeIterator
 from ._native import Batch, Outcome, Place, Reply, Transaction, principal
 from ._outcomes import AsyncOutcomes, Outcomes
 from ._serve import Call, serve
@@ -52,6 +53,7 @@ __all__ = [
     "OrdainTimeoutError",
     "OutOfTurnError",
     "Outcome",
+    "OutcomeIterator",
     "Outcomes",
     "Part",
     "Place",

@@ -3,16 +3,19 @@
 import asyncio
 import contextlib
 import logging
+import os
 import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from uuid import UUID
 
 from . import _fresh, _native
-from ._blocking import ACK_WAIT, Client, Subscription
-from ._errors import OrdainError, closed, timed_out
+from ._blocking import ACK_WAIT, CLOSE_WAIT, Client, Subscription
+from ._errors import OrdainError, closed, given_up, timed_out
+from ._exit import report_at_exit
 from ._fork import PerProcess
 from ._native import Batch, Place, Transaction
 from ._types import Backlog, Cursor, Data, Id, KeyFile, Position, Servers, WaitFor
@@ -24,8 +27,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 # The longest sleep of a call that waits for room, so that it notices its deadline.
 _LOOK_EVERY = 0.05
-# How long closing a client waits: in a task, and while it blocks the event loop.
-_CLOSE_WAIT = 5.0
+# How long closing a client waits while it blocks the event loop.
 _CLOSE_WAIT_BLOCKING = 1.0
 _NAMED_MAX = 8
 _log = logging.getLogger("ordain")
@@ -78,6 +80,13 @@ class _Unsent(NamedTuple):
     """Submits it, and returns whether there was room."""
 
 
+def _report_unsent(unsent: deque[_Unsent], pid: int) -> None:
+    """For a client that was never closed. `asyncio.run` cancels the tasks that are left, and says nothing."""
+    if unsent and os.getpid() == pid:
+        named = _named([request.tx for request in unsent])
+        report_at_exit(f"{len(unsent)} transactions were not sent before their event loop ended, among them {named}")
+
+
 class AsyncClient(PerProcess):
     """Like `Client`. Any number of tasks may send at once; those beyond `in_flight_max` wait for their turn.
 
@@ -111,6 +120,7 @@ class AsyncClient(PerProcess):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._in_flight: dict[asyncio.Future[Any], Id] = {}
         self._unsent: deque[_Unsent] = deque()
+        weakref.finalize(self, _report_unsent, self._unsent, os.getpid())
         # The loops of two threads may find the client free at the same time.
         self._attaching = threading.Lock()
         self._reset_turns()
@@ -135,8 +145,11 @@ class AsyncClient(PerProcess):
             raise
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
+    async def __aexit__(self, *raised: object) -> None:
+        """Like `aclose`, but raises `ClosedError` if it gives up any call, whose task the program may never await."""
+        unfinished = await self._close_after(None)
+        if unfinished and not any(raised):
+            raise given_up(unfinished)
 
     async def send(
         self,
@@ -202,12 +215,17 @@ class AsyncClient(PerProcess):
 
         The rest raise `ClosedError`, and a warning is logged. Their transactions may still be ordered.
         """
+        await self._close_after(wait)
+
+    async def _close_after(self, wait: float | None) -> int:
+        """Returns how many requests it has given up."""
         try:
             # Tasks that were just created have not begun yet.
             await asyncio.sleep(0)
             self._is_closing = True
-            wait = min(self._timeout, _CLOSE_WAIT) if wait is None else wait
+            wait = min(self._timeout, CLOSE_WAIT) if wait is None else wait
             await _settle(lambda: not (self._in_flight or self._unsent or self._waiting), wait)
+            return len(self._in_flight) + len(self._unsent)
         finally:
             self._end(0, closed(may_have_place=True))
 
@@ -258,18 +276,19 @@ class AsyncClient(PerProcess):
                 self._native._keep_token(tx, token)
 
     def _offer_unsent(self, loop: asyncio.AbstractEventLoop) -> None:
+        withdrawn: list[Id] = []
         while self._unsent:
             future, tx, deadline, offer = self._unsent[0]
             try:
                 if future.done() and not self._in_order:
-                    pass
+                    withdrawn.append(tx)
                 elif offer():
                     # The wait for room counts. But only the native timeout also ends the requests behind this one.
                     if not self._in_order:
                         self._limit(future, loop.call_at(deadline + _LOOK_EVERY, _time_out, future))
                     self._turn_soon()
                 elif loop.time() < deadline:
-                    return
+                    break
                 else:
                     self._native._stop()
                     raise self._native._no_room(tx)
@@ -279,6 +298,8 @@ class AsyncClient(PerProcess):
                 else:
                     future.set_exception(error)
             self._unsent.popleft()
+        if withdrawn:
+            _log.warning("%d cancelled sends were not sent, among them %s", len(withdrawn), _named(withdrawn))
 
     @staticmethod
     def _limit(future: "asyncio.Future[Any]", timer: asyncio.TimerHandle) -> None:
@@ -442,8 +463,14 @@ class AsyncSubscription(PerProcess):
     async def __aenter__(self) -> "Self":
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
+    async def __aexit__(self, *raised: object) -> None:
+        try:
+            await self.aclose()
+        except OrdainError as error:
+            if not any(raised):
+                raise
+            # The block's own exception must not be replaced, since the program may be about to catch it.
+            _log.warning("%s", error)
 
     async def __aiter__(self) -> AsyncIterator[Batch]:
         """Yields batches until the subscription is closed, which raises `ClosedError`."""
@@ -481,7 +508,7 @@ class AsyncSubscription(PerProcess):
             _call_in(self._loop, lambda: _wake(self._waiter))
 
     def is_acked(self) -> bool:
-        """Whether the servers have confirmed the last acknowledgement."""
+        """Whether the servers have confirmed the last acknowledgement. Raises if they have refused it."""
         return self._native.is_acked()
 
     def silence(self) -> float:
@@ -489,10 +516,13 @@ class AsyncSubscription(PerProcess):
         return self._native.silence()
 
     async def aclose(self, wait: float = ACK_WAIT) -> None:
-        """Logs a warning unless the last acknowledgement is confirmed within `wait`. Calls raise `ClosedError`."""
+        """Logs a warning unless the last acknowledgement is confirmed within `wait`. Calls raise `ClosedError`.
+
+        Raises if the servers have refused that acknowledgement, and no call has said so.
+        """
         try:
             with contextlib.suppress(OrdainError):
-                await _settle(self.is_acked, wait)
+                await _settle(lambda: self._native._ack_state() is not None, wait)
         finally:
             self._end(0)
 

@@ -4,6 +4,7 @@ import atexit
 import contextlib
 import logging
 import multiprocessing.util
+import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
@@ -11,7 +12,8 @@ from typing import TYPE_CHECKING
 
 from . import _fresh, _native
 from ._errors import OrdainError
-from ._lists import Lists, Transactions
+from ._exit import report_at_exit
+from ._lists import Lists, OutcomeIterator, Transactions
 from ._native import Batch, Outcome, Place, Reply
 from ._types import Id, KeyFile, Position, Servers, WaitFor
 
@@ -20,6 +22,8 @@ if TYPE_CHECKING:
 
 # A wait of more seconds than this counts as endless.
 _LONG_WAIT = 60
+# How long closing a client waits by default, if its timeout is not shorter.
+CLOSE_WAIT = 5.0
 # How long closing waits for the last acknowledgement.
 ACK_WAIT = 2.0
 _log = logging.getLogger("ordain")
@@ -47,11 +51,24 @@ class _Closing:
     def __enter__(self) -> "Self":
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, *raised: object) -> None:
+        try:
+            self._leave_block()
+        except OrdainError as error:
+            if not any(raised):
+                raise
+            # The block's own exception must not be replaced, since the program may be about to catch it.
+            _log.warning("%s", error)
+
+    def _leave_block(self) -> None:
         self.close()
 
     def close(self) -> object:
         raise NotImplementedError
+
+
+def _first_error(outcomes: Iterable[Outcome]) -> OrdainError | None:
+    return next((outcome.error for outcome in outcomes if outcome.error), None)
 
 
 class Client(_native.Client, _Closing):
@@ -77,47 +94,50 @@ class Client(_native.Client, _Closing):
         With `in_order`, transactions are ordered as they are sent. If one fails, so do all behind it, until `resume`.
         """
         self._lists = Lists(is_client_in_order=in_order)
+        self._close_wait = min(timeout, CLOSE_WAIT)
         _open[id(self)] = self
 
-    def __del__(self) -> None:
-        self._close_all(None)
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if is_finalizing():
+            # Modules may be gone by now, and the exit handler has done the rest.
+            super().close()
+            return
+        try:
+            self._leave_block()
+        except OrdainError as error:
+            report_at_exit(error)
 
-    def __exit__(self, *raised: object) -> None:
-        """Like `close`, but also raises the first failure of a `submit` whose outcome was not collected."""
-        failure = next((outcome.error for outcome in self.close() if outcome.error), None)
-        if failure and not any(raised):
+    def _leave_block(self) -> None:
+        """Nobody gets what `close` returns here, so the first failure of an uncollected `submit` is raised."""
+        if failure := _first_error(self.close()):
             raise failure
 
     def close(self, timeout: float | None = None) -> list[Outcome]:
         """Waits for what is in flight: by default for the client's timeout, but at most 5 s. It gives up the rest.
 
-        Returns the outcomes of `submit` that were not collected, and logs a warning if any of them is an error. Raises
-        the first failure of a `send_many` whose outcomes were not read.
+        Returns the outcomes of `submit` that were not collected, and logs a warning if any of them is an error. The end
+        of a `with` block raises that error. Both raise the first failure of a `send_many` that was not read.
         """
+        wait = self._close_wait if timeout is None else timeout
+        deadline = time.monotonic() + wait
         try:
-            missed = self._lists.settle()
+            failure = self._lists.settle(wait)
         finally:
-            outcomes = self._close_all(timeout)
-        if missed:
-            raise missed
-        return outcomes
-
-    def _close_all(self, timeout: float | None) -> list[Outcome]:
-        outcomes = super().close(timeout)
-        for lane in self._lists.lanes():
-            lane.close(timeout)
+            outcomes = super().close(min(wait, max(0.0, deadline - time.monotonic())))
+            for lane in self._lists.lanes():
+                lane.close(max(0.0, deadline - time.monotonic()))
+        if failure:
+            raise failure
         return outcomes
 
     def _finish(self) -> None:
-        if missed := self._lists.settle():
-            _log.error("the program ends without having read that a list of transactions has failed: %s", missed)
-        super()._finish()
-        for lane in self._lists.lanes():
-            lane._finish()
+        if failure := self._lists.settle(self._close_wait):
+            report_at_exit(failure)
+        for sender in [self, *self._lists.lanes()]:
+            if failure := _first_error(sender._wait_for_exit()):
+                report_at_exit(failure)
 
-    def order(
-        self, tx: Id, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None
-    ) -> Place:
+    def order(self, tx: Id, participants: Iterable[int], *, history: int = 0, retry_token: str | None = None) -> Place:
         """Orders a transaction without data. Its place lists `history` predecessors for each participant."""
         return self.send(tx, participants, history=history, retry_token=retry_token)
 
@@ -149,24 +169,25 @@ class Client(_native.Client, _Closing):
         """
         _fresh.wait_applied(self, participant, db, timeout)
 
-    def send_many(self, transactions: Transactions, *, in_order: bool = True) -> Iterator[Outcome]:
+    def send_many(self, transactions: Transactions, *, in_order: bool = True) -> OutcomeIterator[Outcome]:
         """Sends many transactions with as many in flight as there is room for, and returns their outcomes.
 
-        They are ordered as they are listed. So if one fails, those in flight behind it fail too, and if any are still
-        unsent, `OutOfTurnError` is raised after the outcomes, with that failure as its `__cause__`. With
-        `in_order=False` they are independent, and may get any order, unless the whole client is `in_order`.
+        They are ordered as they are listed, and so are their outcomes. If one fails, those in flight behind it fail
+        too, and if any are still unsent, `OutOfTurnError` is raised after the outcomes, with that failure as its
+        `__cause__`. With `in_order=False`, they are independent and may get any order, and their outcomes come as they
+        end, unless the whole client is `in_order`. An outcome's `user` is its transaction's index.
 
-        A list, or anything else with a length, is sent before this returns. A generator is read as you read the
-        outcomes, and if you leave that loop early, the rest stays in the generator. If you never begin to read, it is
-        sent when you drop the result or close the client.
+        A list, or anything else with a length, is sent before this returns. A generator is sent as you read the
+        outcomes. If you never begin to read, it is sent when you drop the result or close the client. If you stop
+        reading, the rest is not sent, and that counts as a failure unless you call `close` on the result.
 
-        A failure that you have not read is raised by the next `send_many`, or by `close`. An outcome's `user` is its
-        transaction's index. If a transaction is invalid or finds no room in time, or `transactions` raises, that error
-        comes after the outcomes of all before it.
+        If you have read no failure of a list, the next `send_many` or the client's `close` raises the first one. If a
+        transaction is invalid or finds no room in time, or `transactions` raises, that error comes after the outcomes
+        of all before it.
         """
         return self._lists.send(self, transactions, WaitFor.PLACE, in_order)
 
-    def call_many(self, transactions: Transactions, *, in_order: bool = True) -> Iterator[Reply]:
+    def call_many(self, transactions: Transactions, *, in_order: bool = True) -> OutcomeIterator[Reply]:
         """Like `send_many`, for calls: each ends once its first participant has given its result."""
         return self._lists.send(self, transactions, WaitFor.RESULT, in_order)
 
@@ -209,22 +230,22 @@ class Subscription(_native.Subscription, _Closing):
         return self
 
     def __del__(self) -> None:
-        self._close_or_log(ACK_WAIT)
+        self._close_unasked(ACK_WAIT)
 
-    def _close_or_log(self, timeout: float) -> None:
-        """For callers that cannot raise."""
+    def _close_unasked(self, timeout: float) -> None:
         try:
-            super().close(timeout)
+            self.close(timeout)
         except OrdainError as error:
-            _log.error("%s", error)
+            report_at_exit(error)
 
     def _finish(self) -> None:
         deadline = time.monotonic() + ACK_WAIT
+        # A subscription that is closed already has nothing to finish.
         with contextlib.suppress(OrdainError):
-            while not self.is_acked():
-                if time.monotonic() >= deadline:
-                    self._close_or_log(0)
+            while self._ack_state() is None and time.monotonic() < deadline:
                 time.sleep(0.005)
+            if not self._ack_state():
+                self._close_unasked(0)
 
     def next_batch(self, most: int = 1000, *, timeout: float | None = None) -> Batch:
         """The next transactions, as soon as there are any. Empty if none came within `timeout` seconds.

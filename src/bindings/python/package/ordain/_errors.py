@@ -64,7 +64,7 @@ class ForbiddenError(RefusedError):
 
 
 class OutOfTurnError(RefusedError):
-    """The client keeps its order, and an earlier transaction has failed. Call `resume`, and send again."""
+    """An earlier transaction of this list has failed, or of a client that is `in_order`, which then needs `resume`."""
 
 
 class InstanceChangedError(OrdainError):
@@ -148,6 +148,36 @@ def closed(may_have_place: bool) -> OrdainError:
 def forked() -> OrdainError:
     """For a call that was begun in the parent process."""
     return make(4, "forked", "this call started before a fork, so only the parent can continue it", True, False, None)
+
+
+def given_up(count: int) -> OrdainError:
+    """For transactions that were still unfinished when their client was closed."""
+    text = (
+        f"the client was closed while {count} transactions were unfinished; they may still be ordered, so retry them "
+        "with the same ids"
+    )
+    return make(3, "closed", text, True, False, None)
+
+
+def left_unsent(index: int) -> OrdainError:
+    """For a generator whose outcomes were read only in part."""
+    text = (
+        f"the transactions from index {index} on were not sent, because the program stopped reading the outcomes of a "
+        "generator. Read them all, pass a list, or call close() on the outcomes to give up the rest"
+    )
+    return make(7, "interrupted", text, False, True, None)
+
+
+def unread(failure: Exception, preface: str) -> OrdainError:
+    """For a failure that a later call raises. Its text must not pass for that call's own failure."""
+    text = f"{preface}, and the program has not read that: {failure}"
+    if isinstance(failure, OrdainError):
+        error = type(failure)(text)
+        vars(error).update(vars(failure))
+    else:
+        error = make(1, "invalid_argument", text, False, False, None)
+    error.__cause__ = failure
+    return error
 
 
 def timed_out() -> OrdainError:

@@ -61,7 +61,8 @@ def run(folder: Path, words: str) -> str:
 
 def init(folder: Path) -> None:
     run(folder, "init . --servers 1")
-    run(folder, "keygen --config ordain.toml --client local local.key")
+    # The stored samples have their key under this file name.
+    run(folder, "keygen --config ordain.toml --client app --act all local.key")
 
 
 def free_ports() -> tuple[int, int]:
