@@ -73,7 +73,7 @@ fn ordain() -> Command {
 fn load(config: &Path, duration: &str) {
     let load = ordain()
         .args(["load", "--json", "--rate", "25000", "--history", "4", "--participants", "1..3", "--warmup", "0s"])
-        .args(["--participant-space", "50", "--duration", duration, "--config"])
+        .args(["--set", "load.test_ids=false", "--participant-space", "50", "--duration", duration, "--config"])
         .arg(config)
         .output()
         .unwrap();
@@ -115,7 +115,9 @@ fn use_data(config: &Path) {
     let mut subscriber = ordain();
     subscriber.args(["query", "participant", "1", "--follow", "--json", "--config"]).arg(config);
     let mut subscriber = subscriber.stdout(Stdio::null()).spawn().unwrap();
-    run("load --data-bytes 1024 --rate 1000 --participant-space 50 --warmup 0s --duration 2s");
+    run(
+        "load --set load.test_ids=false --data-bytes 1024 --rate 1000 --participant-space 50 --warmup 0s --duration 2s",
+    );
     read(config);
     ["participant add 1 --quota 6MiB", "participant ack 1 100", "participant list", "participant remove 1"]
         .into_iter()

@@ -84,6 +84,8 @@ rollout() {
     elif [ -z "$broken" ] && [ "$count" != "$replicas" ]; then
       pause "$count of $replicas pods exist. \`kubectl describe statefulset ordain\` shows why"
     elif [ -z "$name" ]; then
+      # The order has begun. If the permission stayed, servers on empty volumes would begin another.
+      k delete configmap ordain-first-start --ignore-not-found
       echo "all $replicas pods are ready and up to date"
       return
     elif [ -z "$broken" ] && ! why=$(may_stop "$name"); then

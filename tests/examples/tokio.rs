@@ -5,13 +5,14 @@
 //! ```
 //! `AsyncClient` depends on no runtime, so the same calls work under any other.
 
-use ordain::{AsyncClient, Cluster, LocalCluster, NodeId, Options, SendError, Span, TxId};
+use ordain::{AsyncClient, Cluster, LocalCluster, NodeId, Options, SendError, Span};
 
-/// Has these transactions ordered one after the other; returns the order number of the last.
-async fn order_all(client: AsyncClient, ids: impl Iterator<Item = u128>) -> Result<u64, SendError> {
+/// Has so many transactions ordered one after the other; returns the order number of the last.
+async fn order_all(client: AsyncClient, count: u128) -> Result<u64, SendError> {
     let mut last = 0;
-    for id in ids {
-        let place = client.send(TxId::new(id.to_be_bytes()), &[NodeId::new(1), NodeId::new(2)], b"move 5").await?;
+    for _ in 0..count {
+        let id = client.new_id().await?;
+        let place = client.send(id, &[NodeId::new(1), NodeId::new(2)], b"move 5").await?;
         last = place.order.get();
     }
     Ok(last)
@@ -23,7 +24,7 @@ fn run(tasks: u128, each: u128) -> Result<u64, Box<dyn std::error::Error>> {
     let cluster = Cluster::new(local.addresses(), &local.identity("bank-3")?);
     let client = AsyncClient::open(cluster, Options { timeout: Span::secs(30), ..Options::default() })?;
     tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
-        let spawn = |task| tokio::spawn(order_all(client.clone(), task * each..(task + 1) * each));
+        let spawn = |_| tokio::spawn(order_all(client.clone(), each));
         let tasks: Vec<_> = (0..tasks).map(spawn).collect();
         let mut largest = 0;
         for task in tasks {

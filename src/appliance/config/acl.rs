@@ -5,8 +5,8 @@
 //! everything, because its key follows from the cluster key. `none` lists nobody else.
 //! `inherit, shard-12=12`, where a right may follow another: the listed principals have it besides.
 //!
-//! **Why the operator names the participants.** Having used a participant shows no right to it: by default, any
-//! principal can order a transaction for any participant.
+//! **Why the operator names the participants.** Having used a participant shows no right to it: in an open cluster,
+//! any principal can order a transaction for any participant.
 //! **Limits**: [`RANGES_MAX`] ids and ranges together. **Not here**: what each right permits (`rights`).
 use std::ops::RangeInclusive;
 use std::sync::Arc;

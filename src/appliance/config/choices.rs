@@ -42,15 +42,28 @@ pub struct Unchosen {
 }
 
 impl Config {
+    /// Whether other hosts can reach the servers.
+    #[must_use]
+    pub fn is_reachable(&self) -> bool {
+        self.listens_at_all_addresses() || !self.servers.iter().all(|it| is_loopback(&it.host))
+    }
+
+    /// Whether a setting has its value only by default.
+    #[must_use]
+    pub fn is_unset(&self, key: &str) -> bool {
+        self.rows().any(|row| row.key == key && row.origin == Origin::Default)
+    }
+
     /// Checks that the operator has made every choice, unless only this host can reach the servers.
     ///
     /// # Errors
     /// The choices that are left open.
     pub fn check_choices(&self) -> Result<(), Unchosen> {
-        let is_private = !self.listens_at_all_addresses() && self.servers.iter().all(|it| is_loopback(&it.host));
-        let is_unset = |choice: &Choice| self.rows().any(|row| row.key == choice.key && row.origin == Origin::Default);
-        let missing: Vec<_> = CHOICES.into_iter().filter(is_unset).collect();
-        if is_private || missing.is_empty() { Ok(()) } else { Err(Unchosen { path: self.path.clone(), missing }) }
+        let missing: Vec<_> = CHOICES.into_iter().filter(|choice| self.is_unset(choice.key)).collect();
+        if self.is_reachable() && !missing.is_empty() {
+            return Err(Unchosen { path: self.path.clone(), missing });
+        }
+        Ok(())
     }
 }
 

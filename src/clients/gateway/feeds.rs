@@ -1,7 +1,7 @@
 //! Answers reads from subscriptions, and keeps those between reads.
 //!
 //! A kept subscription saves the next read a round trip, and repeats its acknowledgement. No caller depends on it: the
-//! bookmark in a request alone says where reading begins.
+//! bookmark in a request says where reading begins, or else the cursor does.
 //!
 //! **Why a subscription acknowledges.** Its messages name the reader's last transaction, so the servers ignore the
 //! acknowledgement after a rollback. The confirmation may take 200 ms, so a read leaves it to the cursor's next read
@@ -173,7 +173,26 @@ impl Feeds {
         answer
     }
 
+    /// R-SOLE: fails once if the cursor was lately acknowledged beyond where this read begins. A single reader never
+    /// goes back behind its own acknowledgement, so that was another's.
+    fn check_sole_reader(&self, read: &Read) -> Result<(), SubscriptionError> {
+        let Some(after) = read.after.filter(|_| read.ack.is_some()).map(|after| after.position()) else {
+            return Ok(());
+        };
+        let shows_rival = |feed: &Feed| {
+            let acknowledged = feed.subscription.acknowledged_meanwhile();
+            feed.standing.cursor == read.cursor
+                && acknowledged.instance == after.instance
+                && acknowledged.seq > after.seq
+        };
+        let mut idle = self.idle.borrow_mut();
+        let count_before = idle.len();
+        idle.retain(|feed| !shows_rival(feed));
+        if idle.len() < count_before { Err(SubscriptionError::SharedCursor(read.cursor)) } else { Ok(()) }
+    }
+
     fn feed_for(&self, read: &Read) -> Result<Feed, Error> {
+        self.check_sole_reader(read)?;
         if let Some(feed) = self.take_idle(read, Fit::Continues) {
             return Ok(feed);
         }

@@ -214,12 +214,18 @@ pub(crate) struct Read {
 #[serde(deny_unknown_fields)]
 struct ReadBody {
     participant: Value,
+    /// Only a missing field stands for the cursor. A null is what a replica with an empty database has for a bookmark.
+    #[serde(default, deserialize_with = "null_as_empty")]
     after: Option<String>,
     cursor: Option<String>,
     ack: Option<String>,
     limit: Option<Value>,
     wait_ms: Option<Value>,
     behind: Option<String>,
+}
+
+fn null_as_empty<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(Option::deserialize(field)?.unwrap_or_default()))
 }
 
 impl Read {
@@ -237,9 +243,10 @@ impl Read {
         };
         let cursor = CursorId::new(participant, &body.cursor.unwrap_or_default());
         let cursor = cursor.map_err(|error| Problem::invalid(format_args!("`cursor`: {error}")))?;
-        let after = body.after.map(|text| bookmark("after", &text)).transpose()?;
         let ack = body.ack.map(|text| bookmark("ack", &text)).transpose()?;
-        if ack.is_some_and(|ack| ack.position().seq > after.unwrap_or(Bookmark::START).position().seq) {
+        // The acknowledgement says where the cursor is about to stand.
+        let after = body.after.map(|text| bookmark("after", &text)).transpose()?.or(ack);
+        if ack.zip(after).is_some_and(|(ack, after)| ack.position().seq > after.position().seq) {
             // The code is that of the libraries, but the status must not suggest that the cluster has lost anything.
             let detail = "the bookmark in `ack` is later than the one in `after`; set both `after` and `ack` to the \
                 last bookmark that you have committed";
@@ -408,6 +415,7 @@ mod tests {
         let read = Read::parse(br#"{"participant": "all", "after": "", "cursor": null}"#).unwrap();
         assert_eq!((read.cursor, read.after, read.ack), (CursorId::unnamed(None), Some(Bookmark::START), None));
         assert_eq!(Read::parse(br#"{"participant": 7}"#).unwrap().after, None);
+        assert_eq!(Read::parse(br#"{"participant": 7, "after": null}"#).unwrap().after, Some(Bookmark::START));
         assert_eq!((read.limit, read.wait), (READ_MAX, WAIT_MAX));
         let read = Read::parse("\u{feff}{\"participant\": 7, \"limit\": 1e2, \"wait_ms\": 1500.0}".as_bytes()).unwrap();
         assert_eq!((read.limit, read.wait), (100, Span::millis(1_500)));

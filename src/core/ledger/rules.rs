@@ -17,6 +17,7 @@
 //! | [`Rules::checks_turns`] | a request that is out of turn gets a number |
 //! | [`Rules::has_long_data`] | `retain_data` has a lower minimum, so records are evicted sooner |
 //! | [`Rules::keeps_senders_apart`] | any principal that repeats a transaction gets its number |
+//! | [`Rules::marks_late_cursors`] | a cursor's row has no flag for a late start |
 //!
 //! Three more old rules need no switch, because each stored frame shows whether it was written under them:
 //!
@@ -78,6 +79,11 @@ impl Rules {
     /// Whether only its own sender can repeat a transaction that has data (R-SENDER).
     #[inline(always)]
     pub(crate) const fn keeps_senders_apart(self) -> bool {
+        self.required.has(Features::LATEST)
+    }
+
+    /// Whether a cursor records that it began after transactions which nobody has acknowledged (R-FROM-CURSOR).
+    pub(crate) const fn marks_late_cursors(self) -> bool {
         self.required.has(Features::LATEST)
     }
 }

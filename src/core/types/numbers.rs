@@ -86,8 +86,8 @@ impl RequestNo {
 impl NodeId {
     /// The ids from this one, 4,200,000,001, up to `u32::MAX` are reserved for tests, such as `ordain load`.
     ///
-    /// Do not give one to a real participant: it would wait for the test's transactions, which nobody forwards. The
-    /// servers treat these ids like any other.
+    /// Do not give one to a real participant: it would receive the test's transactions. The servers treat these ids
+    /// like any other.
     pub const FIRST_TEST: Self = Self(4_200_000_001);
 
     /// Whether the id is reserved for tests. A reader of the whole order can skip test transactions with this.

@@ -47,6 +47,16 @@ impl Owner {
         None
     }
 
+    /// Checks that this is still the process that made it.
+    ///
+    /// # Errors
+    /// In a forked child.
+    #[inline]
+    pub fn check(&self) -> std::io::Result<()> {
+        let text = "this object belongs to the parent process; open a new one after fork";
+        if self.is_me() { Ok(()) } else { Err(std::io::Error::other(text)) }
+    }
+
     /// Whether this is still the process that made it.
     #[inline]
     #[must_use]

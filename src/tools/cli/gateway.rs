@@ -14,7 +14,6 @@ use sd_notify::NotifyState;
 
 use crate::error::{Error, Status};
 use crate::flags::expected::Expected;
-use crate::flags::selection::Selection;
 use crate::flags::{Target, span};
 use crate::signals::Interrupt;
 use crate::{out, serve};
@@ -64,13 +63,14 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 /// Runs the gateway until it is told to end.
 pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
-    if matches!(args.target.selection()?, Selection::Config { key: None, .. }) {
+    let (connector, _) = args.target.connector()?;
+    // Earlier releases also wrote key files for this principal.
+    if connector.cluster().name == ordain_keys::LOCAL {
         return Err(Error::usage(
             "a gateway cannot use the cluster key, because that would give its callers full access. Create a key with \
              `ordain keygen --client NAME NAME.key`, and pass it with --key",
         ));
     }
-    let (connector, _) = args.target.connector()?;
     let principal = connector.cluster().name.clone();
     let mut settings = Settings::new(connector, read_secrets(args)?);
     settings.timeout = args.timeout;

@@ -22,7 +22,7 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee    discard the history with this id
 
 An instance is a cluster's transaction history, starting at order number 1. Each instance has a unique id. After \
-`ordain init --production` (which sets bootstrap = manual), run this command once for each server, before its first \
+`ordain init` for real hosts (which sets bootstrap = manual), run this command once for each server, before its first \
 start.
 
 After that, you need this command only to start over with an empty history, for example because a majority of the \

@@ -32,7 +32,7 @@ The servers keep every transaction that names a registered participant until the
 backlog is kept in memory, and spills over into the archives on disk. Once the archives are full, or the backlog has \
 reached its quota, transactions that name that participant are refused as `backlogged`. Other transactions are not \
 affected. To run `ack`, your key needs the `act.allowed` permission. To run `add` or `remove`, it needs \
-`admin.allowed`. Both permissions default to `read.allowed`.
+`admin.allowed`. Grant them with `ordain keygen --act` and `--admin`.
 
 Exit status: 0 success, or nothing to change; 1 the servers refused, or the participant is not registered; 2 usage \
 error; 69 timed out (the change may have taken effect, and is safe to repeat); 77 permission denied.";

@@ -159,8 +159,10 @@ fn one(tx: TxId, at: &At) -> Result<(), Error> {
     let (mut reader, _) = at.reader()?;
     let (batch, _) = reader.read(Lookup::Tx(tx), 1)?;
     if batch.is_empty() {
-        let text =
-            format!("found no record of transaction {tx}. Either it has not been ordered, or it is past retention");
+        let text = format!(
+            "found no record of transaction {tx}. Either it has not been ordered, or it is past retention in memory. \
+             To find out, retry it with the same id"
+        );
         return Err(Error::no(text));
     }
     print(&batch, at.json)

@@ -78,6 +78,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let path = locate(args.config.as_deref())?;
     let (cluster, config) = Target::of_config(&path, &args.set).cluster_and_config()?;
+    if let Some(found) = config.as_ref().filter(|_| args.config.is_none()) {
+        crate::flags::compare_with_exported(found)?;
+    }
     let known = args.expected.instance.or_else(|| instance::remembered(config.as_ref()?));
     let (reports, own) = ask_all(&cluster, known);
 

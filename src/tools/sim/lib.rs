@@ -272,6 +272,7 @@
 //! | S368 | subscribers acknowledge on, or begin at, cursors that do not exist | R-RELEASE | `scenarios` |
 //! | S369 | two subscribers share a cursor, and keep in step at different servers | R-SOLE | `scenarios` |
 //! | S370 | a subscriber has predecessors, and a rival that comes and goes | R-SOLE | `scenarios` |
+//! | S371 | a participant is registered after its first transactions have left memory | R-FROM-CURSOR | `scenarios` |
 
 use std::fmt;
 

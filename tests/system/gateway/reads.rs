@@ -184,3 +184,23 @@ fn an_idle_subscription_is_closed() {
     assert_eq!(gateway.metric("subscriptions"), 1);
     wait_until("the subscription to close", || gateway.metric("subscriptions") == 0);
 }
+
+#[test]
+fn two_readers_that_share_a_cursor_are_told() {
+    let cluster = start_cluster(&[]);
+    run(&cluster, "participant add 7");
+    let gateway = Gateway::start(&cluster);
+    for key in ["a", "b", "c"] {
+        gateway.order("7", key);
+    }
+    let next = |after: &str| Request::read(&json!({"participant": 7, "after": after, "ack": after, "limit": 1}));
+    let (_, after_a) = gateway.insist(&next("")).batch();
+    let (_, after_b) = gateway.insist(&next(&after_a)).batch();
+    assert_eq!(gateway.insist(&next(&after_a)).batch().0, ["b"], "a reader may repeat its last read");
+    assert_eq!(gateway.insist(&next(&after_b)).batch().0, ["c"]);
+
+    let slower = gateway.ask(&next(&after_a)).json();
+    assert!(slower["code"] == "refused" && slower["detail"].as_str().unwrap().contains("shares"), "{slower}");
+    let onlooker = Request::read(&json!({"participant": 7, "after": after_a}));
+    assert_eq!(gateway.insist(&onlooker).batch().0, ["b", "c"]);
+}

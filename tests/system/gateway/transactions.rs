@@ -50,7 +50,7 @@ fn a_new_id_is_all_that_a_late_retry_needs() {
     pass_retention(&cluster);
     assert_eq!(Gateway::start(&cluster).insist(&send(&id)).order(), 1);
 
-    gateway.insist(&send(&id[..64])).expect(400, "invalid_argument");
+    gateway.insist(&send(&id[..id.len() - 1])).expect(400, "invalid_argument");
     gateway.insist(&send(&id).with_token(&gateway.token())).expect(400, "invalid_argument");
     assert!(gateway.insist(&send(&gateway.insist(&Request::get("/v1/new-id")).text())).order() > 1);
 }

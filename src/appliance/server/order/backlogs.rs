@@ -427,6 +427,7 @@ impl WaitingReads {
                     Some(Declined::Forbidden) => None,
                     // The slowest cursor's state shows the client which quotas are possible.
                     Some(Declined::NoMemory | Declined::QuotaTooSmall) => ledger.slowest(participant),
+                    _ if pending.is_of_subscriber && id == Backlog::RESUME_ID => ledger.backlog_to_resume(cursor),
                     _ => ledger.backlog(cursor),
                 };
                 head.put_as(body, is_long, state)

@@ -37,8 +37,11 @@ impl Marker {
     #[must_use]
     pub fn new(config: &Config, id: ServerId) -> Self {
         let state_dir = std::path::absolute(config.state_dir(id)).unwrap_or_default();
-        let bootstrap = config.settings().cluster.bootstrap;
-        Self { path: config.path().with_file_name(format!(".ordain-{id}.marker")), state_dir, bootstrap }
+        let path = config.path().with_file_name(format!(".ordain-{id}.marker"));
+        // Without a marker, nothing would tell a missing disk from a first start. So that takes the operator's word.
+        let is_unguarded = config.is_unset("bootstrap") && !path.exists() && !may_create(&path);
+        let bootstrap = if is_unguarded { Bootstrap::Manual } else { config.settings().cluster.bootstrap };
+        Self { path, state_dir, bootstrap }
     }
 
     fn text(&self) -> Option<String> {
@@ -133,6 +136,10 @@ impl Marker {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+fn may_create(file: &Path) -> bool {
+    nix::unistd::access(&file.with_file_name("."), nix::unistd::AccessFlags::W_OK).is_ok()
 }
 
 /// The inode and its time of birth, which a reboot keeps, unlike the number of the device.

@@ -33,6 +33,8 @@ pub(super) struct Acks {
     sent: ParticipantSeq,
     confirmed: ParticipantSeq,
     sent_at: LocalTime,
+    /// Where a server first showed the cursor.
+    first_shown: Option<ParticipantSeq>,
     /// How often `sent` was repeated.
     repeats: u32,
     /// What the last reply showed.
@@ -120,6 +122,12 @@ impl Acks {
         self.wanted
     }
 
+    /// The highest number that anybody is known to have acknowledged since the subscription began.
+    pub(super) fn acknowledged_meanwhile(&self) -> ParticipantSeq {
+        let has_moved = self.first_shown.is_some_and(|first| self.confirmed > first);
+        if has_moved { self.wanted.max(self.confirmed) } else { self.wanted }
+    }
+
     /// Whether the caller has acknowledged something, and the cursor is known to exist.
     pub(super) const fn moves_cursor(&self) -> bool {
         self.wanted.get() > 0 && self.has_backlog
@@ -188,6 +196,7 @@ impl Acks {
         if let Some(state) = reply.states().next() {
             let shown = state.acked;
             mutate!(ConfirmAck => let shown = self.sent);
+            self.first_shown.get_or_insert(shown);
             // Replies to acknowledgements overtake each other, so they never lower `confirmed`. The reply to a query
             // may: the cursor may have been added again, further back.
             self.confirmed = if query_sent_at.is_some() { shown } else { self.confirmed.max(shown) };

@@ -30,13 +30,13 @@ use ordain_wire::records::Query;
 use ordain_wire::since::put_since;
 use ordain_wire::{BodyWriter, Full, PAYLOAD_MIN};
 
-use self::cursor::Resuming;
 use super::ack::Acks;
 use super::attachment::{Attachment, Health};
 use super::batch::Batch;
 use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};
+use super::resuming::Resuming;
 use super::search::{Obstacle, Search};
 use super::sharing::Sharing;
 use super::standby::Standby;
@@ -587,7 +587,7 @@ impl Machine {
             // From here on, the message is of the subscription's own instance.
             ToClient::Transactions(page) => self.route_page(now, server, page),
             ToClient::Backlogs(reply) => match &mut self.standby {
-                Some(standby) if ![READ_ID, Backlog::CLAIM_ID].contains(&reply.head.id) => {
+                Some(standby) if ![READ_ID, Backlog::CLAIM_ID, Backlog::RESUME_ID].contains(&reply.head.id) => {
                     standby.on_reply(server, reply)
                 }
                 _ => self.on_cursor_reply(server, reply),

@@ -6,6 +6,8 @@
 //! | `async_subscription` | [`AsyncSubscription`]: a thread that drives one |
 //! | `machine` | the logic, without I/O: credit, renewal, repair of losses, failover |
 //! | `machine/pages` | what it does with a page |
+//! | `machine/cursor`, `resuming` | how it begins at its cursor |
+//! | `sharing` | notices another subscriber on the same cursor |
 //! | `outgoing` | the messages that it sends |
 //! | `search` | probes of the other servers, and when their replies are an error |
 //! | `stream` | joins pages into transactions |
@@ -25,6 +27,7 @@ pub(crate) mod bookmark;
 pub(crate) mod error;
 mod machine;
 mod outgoing;
+mod resuming;
 mod search;
 mod sharing;
 mod standby;

@@ -472,7 +472,7 @@ impl Client {
     /// # Errors
     /// If the socket failed: see [`OrderError::Io`].
     pub fn drive(&mut self) -> io::Result<bool> {
-        self.check_not_forked()?;
+        self.owner.check()?;
         let more = self.receive()?;
         self.flush();
         Ok(more)
@@ -575,7 +575,7 @@ impl Client {
 
     /// Sends, waits for a datagram until `until` or the next deadline, and handles what has arrived.
     pub(super) fn turn(&mut self, until: LocalTime) -> io::Result<()> {
-        self.check_not_forked()?;
+        self.owner.check()?;
         self.flush();
         poll::readable(self.socket.plain().as_fd(), until.min(self.deadline()))?;
         self.receive()?;

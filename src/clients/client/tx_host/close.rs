@@ -32,11 +32,6 @@ impl Client {
         self.results.done.drain(..).collect()
     }
 
-    pub(super) fn check_not_forked(&self) -> std::io::Result<()> {
-        let text = "this client belongs to the parent process; open a new one after fork";
-        if self.owner.is_me() { Ok(()) } else { Err(std::io::Error::other(text)) }
-    }
-
     /// Waits for no more results, because nobody is left to collect them.
     pub(super) fn forget_calls(&mut self) {
         self.results.calls = Calls::default();

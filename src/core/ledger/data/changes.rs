@@ -187,6 +187,7 @@ impl DataState {
             return;
         }
         cursor.acked = through;
+        cursor.is_late = false;
         // The cursor has moved, so its `drop_after` timeout starts again.
         cursor.since = now;
         if let Some(needed_from) = command.archives_needed_from() {
@@ -509,6 +510,7 @@ impl Ledger {
         } else {
             Timestamp::default()
         };
+        let skips_unread = add.after.is_none() && covered_by.map_or(seq > 0, |slowest| slowest.is_late);
         let now = self.data.service_time(self.time);
         let position = self.delivered();
         CursorRow {
@@ -520,6 +522,7 @@ impl Ledger {
             since: now,
             moved_at: if self.data.rules.has_archive_format() { now } else { Timestamp::default() },
             oldest,
+            is_late: skips_unread && self.data.rules.marks_late_cursors(),
         }
     }
 

@@ -110,6 +110,18 @@ impl Ledger {
         self.data.cursors.get(id.into()).map(|cursor| self.data.state(cursor))
     }
 
+    /// The same, but `acked` is where a reader without a bookmark goes on (R-FROM-CURSOR). A cursor that was added late
+    /// stands after transactions that nobody has read, so its reader begins at the start.
+    #[must_use]
+    pub fn backlog_to_resume(&self, id: CursorId) -> Option<BacklogState> {
+        let cursor = self.data.cursors.get(id)?;
+        let mut state = self.data.state(cursor);
+        if cursor.is_late {
+            state.acked = ParticipantSeq::default();
+        }
+        Some(state)
+    }
+
     /// A cursor's index among all, below [`CURSOR_SLOTS`](crate::CURSOR_SLOTS), and a hash of its id.
     #[must_use]
     pub fn cursor_slot(&self, id: CursorId) -> Option<(usize, u64)> {

@@ -251,9 +251,8 @@ impl Ledger {
         let acked = if is_in_archive { updated!(backlog.row.acked, seq) } else { data.backlogs.after(&backlog, seq) };
         let oldest = if is_in_archive { listed.oldest } else { Timestamp::default() };
         let added_at = self.counters.delivered;
-        data.cursors
-            .all
-            .insert(index, CursorRow { id, added_at, acked, drop_after, since: now, moved_at: now, oldest });
+        let row = CursorRow { id, added_at, acked, drop_after, since: now, moved_at: now, oldest, is_late: false };
+        data.cursors.all.insert(index, row);
         data.cursors.are_named |= id.is_named();
     }
 }

@@ -54,6 +54,9 @@ impl Backlog {
     /// A subscriber's acknowledgement of 0 with this id *claims* the cursor. It is declined as [`Declined::Stale`] if
     /// the server's previous claim of that cursor was another subscriber's.
     pub const CLAIM_ID: u32 = u32::MAX;
+    /// A subscriber's show with this id asks where to begin reading. The reply leaves out of `acked` what nobody has
+    /// acknowledged, because the cursor was added after it.
+    pub const RESUME_ID: u32 = u32::MAX - 1;
     /// A client that has not measured the round trip waits at most this long for one server, and then asks the next.
     pub const TIMEOUT_MAX: Span = Span::secs(4);
 

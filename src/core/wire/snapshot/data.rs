@@ -164,11 +164,17 @@ pub struct CursorRow {
     pub drop_after: Span,
     /// If it has such a rule: since when it has been behind, and has not moved.
     pub since: Timestamp,
-    /// When it last moved, or was added. Only row 25 has this and the next.
+    /// When it last moved, or was added. Only row 25 has this and the next two.
     pub moved_at: Timestamp,
     /// If it lies before its backlog: its next transaction has this timestamp, or a later one.
     pub oldest: Timestamp,
+    /// It was added too late to keep the first transactions, and has not moved since. Nobody has acknowledged those.
+    pub is_late: bool,
 }
+
+/// The flags of a cursor's row.
+const IS_FULL: u8 = 1;
+const IS_LATE: u8 = 2;
 
 /// What limits a backlog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -185,18 +191,23 @@ impl Field for (CursorRow, Cap) {
     fn read(r: &mut Reader<'_>, name: &'static str) -> Result<Self, WireError> {
         let row = r.field(name)?;
         let [moved_at, oldest, full_since] = r.fields::<Timestamp, 3>(name)?;
-        let [is_full, is_set] = r.fields::<bool, 2>(name)?;
+        let flags: u8 = r.field(name)?;
+        if flags > IS_FULL | IS_LATE {
+            return Err(r.out_of_range(name, flags, 0, (IS_FULL | IS_LATE).into()));
+        }
+        let is_full = flags & IS_FULL != 0;
+        let is_set = r.field(name)?;
         if !is_full && full_since != Timestamp::default() {
             return Err(r.not_zero("the backlog is not full, so its `full_since` field"));
         }
-        Ok((CursorRow { moved_at, oldest, ..row }, Cap { is_set, full_since: is_full.then_some(full_since) }))
+        let row = CursorRow { moved_at, oldest, is_late: flags & IS_LATE != 0, ..row };
+        Ok((row, Cap { is_set, full_since: is_full.then_some(full_since) }))
     }
 
     fn write(self, f: &mut Fields<'_>) {
         let (row, Cap { is_set, full_since }) = self;
-        f.field(row)
-            .all(&[row.moved_at, row.oldest, full_since.unwrap_or_default()])
-            .all(&[full_since.is_some(), is_set]);
+        let flags = (IS_FULL * u8::from(full_since.is_some())) | (IS_LATE * u8::from(row.is_late));
+        f.field(row).all(&[row.moved_at, row.oldest, full_since.unwrap_or_default()]).field(flags).field(is_set);
     }
 }
 

@@ -136,30 +136,32 @@ impl Target {
                     Some(key) => Identity::read(&key)?,
                     None => Identity::derive(&config.cluster_key()?, LOCAL)?,
                 };
-                let hosts: Vec<_> =
-                    config.servers().iter().map(|server| (server.host.clone(), server.client_port)).collect();
                 if self.config.is_none() {
-                    compare_with_exported(&path, &hosts)?;
+                    compare_with_exported(&config)?;
                 }
-                let connector = resolve(hosts, &identity, config.settings().wire.payload)?;
+                let connector = resolve(client_hosts(&config), &identity, config.settings().wire.payload)?;
                 Ok((connector, Some(config)))
             }
         }
     }
 }
 
+fn client_hosts(config: &Config) -> Vec<(String, u16)> {
+    config.servers().iter().map(|server| (server.host.clone(), server.client_port)).collect()
+}
+
 /// Fails if `ORDAIN_SERVERS` lists other hosts than a configuration that no flag has named. A user who expects to reach
 /// a test cluster would otherwise write to this one, and with its cluster key.
-fn compare_with_exported(config: &Path, hosts: &[(String, u16)]) -> Result<(), Error> {
+pub(crate) fn compare_with_exported(config: &Config) -> Result<(), Error> {
     let Some(list) = exported_servers() else { return Ok(()) };
-    if listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts) {
+    if listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == client_hosts(config)) {
         return Ok(());
     }
     Err(Error::usage(format!(
-        "{SERVERS_VARIABLE} and {} list different servers, so it is unclear which cluster you mean; pass either \
-         --servers \"${SERVERS_VARIABLE}\" or --config {}",
-        config.display(),
-        out::quoted(&config)
+        "{SERVERS_VARIABLE} and {} list different servers, so it is unclear which cluster you mean. To use the \
+         configuration, pass --config {}. To use the variable, pass --servers \"${SERVERS_VARIABLE}\"",
+        config.path().display(),
+        out::quoted(&config.path())
     )))
 }
 

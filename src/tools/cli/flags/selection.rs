@@ -2,7 +2,8 @@
 //!
 //! The first of these counts: `--servers`, `--config`, `ORDAIN_CONFIG`, the installed configuration, `ORDAIN_SERVERS`.
 //! **Why that variable is last.** A host that runs servers may also export it for its applications, with a key that has
-//! few rights. The operator's commands must use the configuration and the cluster key there.
+//! few rights. The operator's commands must use the configuration and the cluster key there. If the variable
+//! lists other servers than that configuration, the command asks the user to choose.
 
 use std::path::{Path, PathBuf};
 

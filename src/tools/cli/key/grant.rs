@@ -148,6 +148,12 @@ impl Grants {
                     format!("is set by {origin}, which overrides the file; grant the right in that override instead");
                 return Err(refusal(path, key, &why));
             }
+            if list == "all" && is_any_given && config.is_reachable() {
+                let why = "is `all`, which gives every key this right for every participant, so the key cannot be \
+                           limited. Set the lists of rights as \"Secure an open cluster\" in the manual describes, or \
+                           create the key without --write, --read, --act and --admin";
+                return Err(refusal(path, key, why));
+            }
             if list == "all" {
                 open_lists.push(format!("{key} is `all`"));
             } else if inherits(list) {

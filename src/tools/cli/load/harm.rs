@@ -1,7 +1,6 @@
 //! What a load takes from the real users of a cluster, said before it begins.
 //!
-//! **Why.** Its transactions are real, but nobody forwards them. A participant whose sequence they joined waits for
-//! them.
+//! **Why.** Its transactions are real, so a participant that they name receives them.
 //! **Not here**: drawing the ids ([`ordain_workload::load`]).
 
 use std::fmt;

@@ -226,6 +226,14 @@ impl Model {
         self.answer(key).is_some_and(|own| own == order || (is_by_id && own < order && body(own) == body(order)))
     }
 
+    /// R-SENDER: whether the ledger has refused a request that repeats another sender's transaction with this number.
+    /// The servers then give its place to a principal that may read it, which every simulated one may.
+    pub(super) fn is_readers_answer(&self, key: &Key, order: u64) -> bool {
+        let Some(record) = self.record(order) else { return false };
+        let is_foreign = record.sender.is_some_and(|sender| sender != key.principal);
+        is_foreign && !is_in_order(key) && self.was_refused(key, record.body.tx, Refusal::TxDiffers, 0)
+    }
+
     /// How many sessions have begun and were not ended.
     pub(super) fn sessions(&self) -> usize {
         self.sessions.values().filter(|held| !held.ended).count()

@@ -8,29 +8,16 @@ use ordain_types::{LocalTime, ParticipantSeq, ServerId, Span};
 use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsView};
 
-use super::{Machine, READ_ID};
+use super::Machine;
 use crate::subscription::ack::{Acks, can_exist};
 use crate::subscription::attachment::{Attachment, Health};
 use crate::subscription::error::SubscriptionError;
 use crate::subscription::outgoing::{Message, Outgoing};
+use crate::subscription::resuming::{NoPosition, Resuming};
 use crate::subscription::sharing::Sharing;
 use crate::subscription::stream::Stream;
 
 const SHOW_AGAIN_AFTER: Span = Span::millis(100);
-
-/// A subscription that does not know yet where it begins.
-#[derive(Debug, Default)]
-pub(super) struct Resuming {
-    ask_at: LocalTime,
-    /// Why the last reply gave no position, until the caller is told. The servers are asked again meanwhile.
-    error: Option<NoPosition>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum NoPosition {
-    Missing,
-    NameNeeded,
-}
 
 impl Machine {
     /// Makes reading begin at the cursor. Nothing must have been sent yet.
@@ -81,7 +68,7 @@ impl Machine {
         let cursor = self.acks.cursor;
         if let Some(resuming) = self.resuming.as_mut().filter(|resuming| now >= resuming.ask_at) {
             resuming.ask_at = now.plus(SHOW_AGAIN_AFTER);
-            return Some(Message::Ack(Backlog::about(READ_ID, cursor, Action::Show)).to(current));
+            return Some(Message::Ack(Backlog::about(Backlog::RESUME_ID, cursor, Action::Show)).to(current));
         }
         self.active_sharing()?;
         let server = self.sharing.as_mut()?.poll(now)?;
@@ -91,21 +78,24 @@ impl Machine {
 
     /// Handles a reply that shows the subscription's own cursor.
     pub(super) fn on_cursor_reply(&mut self, server: ServerId, reply: &BacklogsView<'_>) {
-        if reply.head.id == Backlog::CLAIM_ID {
-            if let Some(sharing) = &mut self.sharing {
-                sharing.on_claim_reply(server, reply.head.declined == Some(Declined::Stale));
-            }
-            return;
-        }
         let shown = reply.states().next().map(|state| state.acked);
-        if self.resuming.is_none() {
-            self.acks.on_reply(reply);
-        } else if reply.head.declined.is_none() {
+        match reply.head.id {
+            Backlog::CLAIM_ID => {
+                if let Some(sharing) = &mut self.sharing {
+                    sharing.on_claim_reply(server, reply.head.declined == Some(Declined::Stale));
+                }
+            }
             // Without the right to see the cursor, there is none to read either, and that is reported.
-            self.begin_at_position(shown, reply.head.default_quota == 0);
-        }
-        if let Some(sharing) = &mut self.sharing {
-            sharing.on_position(shown, self.acks.wanted().max(self.opened));
+            Backlog::RESUME_ID if self.resuming.is_some() && reply.head.declined.is_none() => {
+                self.begin_at_position(shown, reply.head.default_quota == 0);
+            }
+            Backlog::RESUME_ID => {}
+            _ => {
+                self.acks.on_reply(reply);
+                if let Some(sharing) = &mut self.sharing {
+                    sharing.on_position(shown, self.acks.wanted().max(self.opened));
+                }
+            }
         }
     }
 

@@ -283,6 +283,7 @@ impl World {
                 assert!(seq.get() <= self.last, "acknowledged before it was handed out");
                 let head = updated!(
                     BacklogsHead::default(),
+                    default_quota = 1 << 20,
                     declined = self.acked.is_none().then_some(Declined::NotRegistered)
                 );
                 let last = ParticipantSeq::new(self.end - 1);

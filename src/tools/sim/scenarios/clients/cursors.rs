@@ -138,3 +138,13 @@ fn s370_a_subscriber_is_told_of_a_rival_that_has_come_and_gone_but_not_of_its_pr
     assert_eq!(cluster.call(|connector| apply(from_cursor(connector), 1)).unwrap(), [10]);
     assert!(matches!(cluster.join(&owner), Err(SubscriptionError::SharedCursor(_))));
 }
+
+#[test]
+fn s371_a_late_registration_skips_nothing_that_was_not_acknowledged() {
+    let mut cluster = three_servers(1);
+    cluster.send(60);
+    let added = cluster.call(|connector| Registry::from(connector.reader(PATIENCE).unwrap()).add(PARTICIPANT, None));
+    assert!(added.unwrap().acked.get() > 10, "the cursor keeps only the latest transactions");
+    assert!(cluster.call(|connector| apply(from_cursor(connector), 59)).unwrap().into_iter().eq(1..=59));
+    assert_eq!(cluster.call(|connector| apply(from_cursor(connector), 1)).unwrap(), [60]);
+}

@@ -141,8 +141,8 @@ impl Disasters {
         let read = feed.next_batch(self.rng.usize(1..8), Span::default());
         // Only a registered participant has a cursor to acknowledge on.
         let read = read.and_then(|batch| match participant.id {
-            Some(_) => feed.acknowledge(batch.bookmark()).map(|()| batch),
-            None => Ok(batch),
+            Some(REGISTERED) => feed.acknowledge(batch.bookmark()).map(|()| batch),
+            _ => Ok(batch),
         });
         let sleep = u64::try_from(feed.sleep_max().as_nanos()).unwrap_or(u64::MAX);
         let kept_through = match read {
@@ -177,6 +177,8 @@ impl Disasters {
             Err(SubscriptionError::OtherInstance { .. }) if self.has_branches => {
                 OrderNo::new(participant.landmarks().last().map_or(0, |last| last.order.get() - 1))
             }
+            // The participant is registered some time after a start, and a restore may lose that. Reading goes on.
+            Err(SubscriptionError::NoCursor(id)) if id == REGISTERED.into() => return Ok(0),
             Err(error) => return Err(Broken { rule: "I30", what: format!("{saved} is told: {error}") }),
         };
         hold!(

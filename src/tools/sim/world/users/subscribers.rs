@@ -141,6 +141,13 @@ impl World {
             {
                 self.checks.told_registered(subscriber.began, Asked::One(id), &[])?;
             }
+            Err(SubscriptionError::SharedCursor(id)) if id == subscriber.cursor => {
+                let is_rival = |other: &Program| matches!(other, Program::Subscriber(other) if other.cursor == id);
+                let has_rival = self.users.programs().any(is_rival);
+                // An operator's acknowledgement also moves the cursor, and so does adding it again.
+                let was_moved_ahead = self.checks.told_acknowledged(id, subscriber.acknowledged + 1).is_ok();
+                hold!(has_rival || was_moved_ahead, "I22", "{subscriber:?} is told of a rival, but has none");
+            }
             Err(error) => hold!(false, "I21", "the subscriber {subscriber:?} is told: {error}"),
         }
         if ends_process {
