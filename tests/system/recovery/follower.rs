@@ -93,7 +93,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Restores a directory as a drill, under another key. Returns the cut.
 #[track_caller]
 fn drill(site: &Site, dir: &str) -> u64 {
-    site.expect("rm -rf drill drill.needed; test -e drill.key || ordain keygen drill.key", 0, "");
+    site.expect("rm -rf drill; test -e drill.key || ordain keygen drill.key", 0, "");
     let restore =
         format!("ordain restore {dir} --drill --yes $ID --out drill --set key=drill.key --set state_dir=drill-{{id}}");
     let said = site.expect(&restore, 0, "this is a drill");

@@ -9,3 +9,4 @@ mod repeats;
 mod runbook;
 mod site;
 mod sources;
+mod unread;

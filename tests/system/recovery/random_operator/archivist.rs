@@ -260,9 +260,7 @@ impl Archivist {
 
     /// Confirms a restore, installs its successor on each host, and starts that. Returns the cut.
     pub(crate) fn restore(&mut self, sources: &str) -> usize {
-        for old in ["successor", "successor.needed"] {
-            remove(&self.path(old));
-        }
+        remove(&self.path("successor"));
         let shown = self.expect(&format!("restore {sources} --out successor"), 2, "add --yes");
         let parent = between(&shown, "add --yes ", "\n").unwrap();
         let said = self.expect(&format!("restore {sources} --yes {parent} --out successor"), 0, "continues");
