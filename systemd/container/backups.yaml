@@ -7,7 +7,8 @@ spec:
   # Choose a storage class, such as NFS, that outlives the servers' nodes and that user 7100 may write to.
   accessModes: [ReadWriteMany]
   resources:
-    # The copy of the archive, and 14 backups of up to 1 GiB.
+    # The copy of the archive, and 14 backups of up to 1 GiB. While a registered participant is far behind, each backup
+    # also has everything that was ordered since its oldest unread transaction, so allow more for long outages.
     requests: {storage: 100Gi}
 ---
 apiVersion: batch/v1
