@@ -17,13 +17,15 @@ import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
+import java.util.stream.Stream;
 
 /**
  * Has transactions ordered. It retries each for the timeout, at whichever server answers. Thread-safe: share one, and
  * close it. docs/develop/languages.md is the guide to this package.
  *
  * <p>Futures are completed by the client's thread, or by a thread that waits in one of its methods. So give slow work
- * to an executor, and never wait for another future of this client in a callback.
+ * to an executor, and never wait for another future of this client in a callback. If a future fails and the program
+ * never reads it, {@link #close()} throws.
  *
  * <p>An interrupt ends {@code send} with {@code INTERRUPTED}, and the thread's interrupt flag stays set. The
  * transaction may still be ordered. In a sender's order, a call that had to wait for room starts its timeout anew.
@@ -47,6 +49,7 @@ public final class Client implements AutoCloseable {
     private final long instance;
     private final boolean isInOrder;
     private final Semaphore room;
+    private final UnreadFailures unread = new UnreadFailures();
     /** Both are fair, so that a thread which calls again and again does not keep others out. */
     private final ReentrantLock turns = new ReentrantLock(true);
     private final ReentrantLock lineForRoom = new ReentrantLock(true);
@@ -82,7 +85,7 @@ public final class Client implements AutoCloseable {
         }
     }
 
-    private static final class Pending extends CompletableFuture<Place> {
+    private static final class Pending extends WatchedFuture<Place> {
         /** A turn has its result, and is about to complete it. Guarded by the state. */
         private boolean isCollected;
         private volatile boolean hasPlace;
@@ -93,7 +96,8 @@ public final class Client implements AutoCloseable {
         /** A call's result, which is set before the future is completed. */
         private byte[] result;
 
-        Pending(UUID tx, boolean isAsync, boolean isCall) {
+        Pending(UUID tx, boolean isAsync, boolean isCall, UnreadFailures.Receipt receipt) {
+            super(receipt);
             this.isCall = isCall;
             this.tx = tx;
             this.isAsync = isAsync;
@@ -168,6 +172,11 @@ public final class Client implements AutoCloseable {
         return send(new Request(tx, participants, NO_DATA, history, ""));
     }
 
+    /** The same with an id from {@link #newId}. */
+    public Place order(String id, long[] participants, int history) {
+        return send(new Request(Request.txOf(id), participants, NO_DATA, history, id.strip()));
+    }
+
     /** Orders a transaction, and waits for its place. */
     public Place send(Request request) {
         long begun = System.nanoTime();
@@ -235,15 +244,7 @@ public final class Client implements AutoCloseable {
     }
 
     private static <T> CompletableFuture<T> resultOf(Pending future, Function<byte[], T> decode) {
-        CompletableFuture<T> result = new CompletableFuture<>();
-        future.whenComplete((place, error) -> {
-            if (error == null) {
-                result.complete(decode.apply(future.result));
-            } else {
-                result.completeExceptionally(error);
-            }
-        });
-        return result;
+        return future.converted(place -> decode.apply(future.result));
     }
 
     /** Like {@link #waitApplied(long, Connection, Duration)} with the client's timeout. */
@@ -360,37 +361,63 @@ public final class Client implements AutoCloseable {
         return token;
     }
 
-    /** Like {@link #close(Duration)} with the client's timeout, but at most 5 s. */
+    /**
+     * Like {@link #close(Duration)} with the client's timeout, but at most 5 s.
+     *
+     * @throws OrdainException if a future has failed, and the program has neither read it nor given it a stage that
+     *     handles failures. The first such failure is the cause.
+     */
     @Override
     public void close() {
-        close(Duration.ofNanos(Math.min(timeoutNs, CLOSE_WAIT_NS)));
+        List<UUID> failed = end(Math.min(timeoutNs, CLOSE_WAIT_NS));
+        Map<UUID, OrdainException> unreadFailures = unread.take();
+        warn("the client was closed", failed, unreadFailures);
+        if (unreadFailures.isEmpty()) {
+            return;
+        }
+        OrdainException first = unreadFailures.values().iterator().next();
+        String text = "the program has not read that " + describe(List.copyOf(unreadFailures.keySet()))
+                + ". The first error was: " + first.getMessage();
+        boolean mayHavePlace = unreadFailures.values().stream().anyMatch(OrdainException::mayHavePlace);
+        var error = new OrdainException(first.code(), text, mayHavePlace, first.retry());
+        error.initCause(first);
+        throw error;
     }
 
     /**
      * Refuses new requests, and waits at most {@code wait} for those in flight; for a blocked {@code send}, at most 1
      * s. The rest fail with {@link ErrorCode#CLOSED}, and may still be ordered.
      *
-     * @return the transactions that were given up or failed meanwhile, which a warning in the log counts too
+     * @return the transactions that were given up or failed meanwhile, and those whose earlier failure the program has
+     *     not read. A warning in the log counts them too.
      */
     public List<UUID> close(Duration wait) {
-        long waitNs = Codec.nanos("wait", wait);
+        List<UUID> failed = end(Codec.nanos("wait", wait));
+        return warn("the client was closed", failed, unread.take());
+    }
+
+    /** Closes the client, and returns the transactions in flight that have got no place. */
+    private List<UUID> end(long waitNs) {
         isClosing = true;
         List<Pending> inFlight = drain(waitNs);
         fail(ErrorCode.CLOSED, givenUp().getMessage());
         Handle.join(driver);
-        List<UUID> failed = failed(inFlight);
-        if (!failed.isEmpty()) {
-            Native.warn("the client was closed, and " + describe(failed));
-        }
-        return failed;
+        return failed(inFlight);
     }
 
     /** At the JVM's exit. It does not close, since other hooks may use the client. */
     private void finish() {
         List<UUID> failed = failed(drain(Math.min(timeoutNs, CLOSE_WAIT_NS)));
-        if (!failed.isEmpty()) {
-            Native.warn("the JVM exits, and " + describe(failed));
+        warn("the JVM exits", failed, unread.take());
+    }
+
+    /** Logs the transactions of both collections, if there are any, and returns them. */
+    private static List<UUID> warn(String occasion, List<UUID> failed, Map<UUID, OrdainException> unreadFailures) {
+        List<UUID> all = Stream.concat(unreadFailures.keySet().stream(), failed.stream()).distinct().toList();
+        if (!all.isEmpty()) {
+            Native.warn(occasion + ", and " + describe(all));
         }
+        return all;
     }
 
     private static void unlessExiting(Runnable changeHooks) {
@@ -502,7 +529,11 @@ public final class Client implements AutoCloseable {
 
     /** Queues a request that has got room. */
     private Pending put(Request request, boolean isAsync, WaitFor waitFor) {
-        Pending future = new Pending(request.tx(), isAsync, waitFor != WaitFor.PLACE);
+        Pending future = new Pending(request.tx(), isAsync, waitFor != WaitFor.PLACE, unread.receiptFor(request.tx()));
+        if (!isAsync) {
+            // The caller is blocked, and gets any failure as an exception.
+            future.receipt.markRead();
+        }
         boolean isFirst;
         synchronized (state) {
             try {
@@ -626,10 +657,12 @@ public final class Client implements AutoCloseable {
             Place place = Codec.place(results);
             future.hasPlace = true;
             future.result = future.isCall ? Codec.bytes(Codec.result(results)) : null;
+            unread.markSucceeded(future.tx);
             return () -> future.complete(place);
         } catch (OrdainException error) {
             hasFailed |= !future.hasPlace;
-            return () -> future.completeExceptionally(error);
+            future.receipt.markFailed(error);
+            return () -> future.fail(error);
         }
     }
 
@@ -647,6 +680,10 @@ public final class Client implements AutoCloseable {
         unlessExiting(() -> Runtime.getRuntime().removeShutdownHook(exitHook));
         room.release(inFlight.size());
         LockSupport.unpark(driver);
-        inFlight.forEach(future -> future.completeExceptionally(new OrdainException(code, text, true, false)));
+        for (Pending future : inFlight) {
+            OrdainException error = new OrdainException(code, text, true, false);
+            future.receipt.markFailed(error);
+            future.fail(error);
+        }
     }
 }

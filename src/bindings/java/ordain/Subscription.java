@@ -195,15 +195,15 @@ public final class Subscription implements AutoCloseable {
         handle.run(Native.ACK, Codec.bookmark(bookmark));
     }
 
-    /** Whether the servers have confirmed the last acknowledgement. */
+    /** Whether the servers have confirmed the last acknowledgement. It throws if they have refused it. */
     public boolean isAcked() {
-        return handle.run(Native.STATE, ByteBuffer.allocate(0)).slice().getInt(Long.BYTES) != 0;
+        return handle.run(Native.STATE, ByteBuffer.allocate(4).putInt(1)).slice().getInt(Long.BYTES) != 0;
     }
 
     /** How long no server has served it; zero once closed. Seconds mean an outage, wrong addresses or a wrong key. */
     public Duration silence() {
         try {
-            return Duration.ofNanos(handle.run(Native.STATE, ByteBuffer.allocate(0)).getLong());
+            return Duration.ofNanos(handle.run(Native.STATE, ByteBuffer.allocate(4).putInt(0)).getLong());
         } catch (OrdainException closed) {
             return Duration.ZERO;
         }

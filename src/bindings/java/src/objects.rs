@@ -190,7 +190,9 @@ fn call_subscription(feed: &SharedSubscription, operation: i32, input: &mut Inpu
         }
         op::ACK => feed.with(|feed| Ok(feed.acknowledge(input.bookmark()?)?))?,
         op::STATE => {
-            let (silence, is_acked) = feed.with(|feed| Ok((feed.silence(), feed.is_acked())))?;
+            let asks_for_ack = input.u32()? != 0;
+            let is_acked = asks_for_ack && feed.is_acked()?;
+            let silence = feed.with(|feed| Ok(feed.silence()))?;
             out.u64(silence.get()).u32(is_acked.into());
         }
         op::SILENCE_LIMIT => {

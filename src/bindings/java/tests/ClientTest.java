@@ -15,6 +15,7 @@ import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.Lock;
+import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import ordain.*;
@@ -41,6 +42,8 @@ public final class ClientTest {
             callsInLineKeepTheirDeadlines(client);
             outcomesAreGivenAndAwaited(client);
         }
+        closeThrowsOnlyTheFailuresThatWereNotRead();
+        waitingForARefusedAcknowledgementThrows();
         threadsTakeTurnsAtScarceRoom();
         onlyTheNativeClientTimesOutASendInOrder();
         aCallbackClosesItsClient();
@@ -95,7 +98,11 @@ public final class ClientTest {
         UUID tx = UUID.randomUUID();
         isNull("config", () -> Client.connect(null));
         isNull("servers", () -> new Config(null, CONFIG.keyFile()));
-        isNull("tx", () -> client.send(null, ids(1), NONE));
+        isNull("tx", () -> client.send((UUID) null, ids(1), NONE));
+        isNull("id", () -> client.send((String) null, ids(1), NONE));
+        invalid("not an id from newId", () -> client.send(tx.toString(), ids(1), NONE));
+        String id = client.newId();
+        invalid("truncated", () -> client.send(id.substring(0, id.length() - 1), ids(1), NONE));
         isNull("participants", () -> client.send(tx, null, NONE));
         isNull("data", () -> client.sendAsync(tx, ids(1), null));
         isNull("position", () -> Subscription.open(CONFIG, 1, null));
@@ -193,7 +200,8 @@ public final class ClientTest {
     }
 
     private static void nothingIsLostWhenAServerIsKilled(Client client) {
-        try (var feed = Subscription.open(CONFIG, 7, Position.START)) {
+        try (var registry = Registry.open(CONFIG); var feed = Subscription.open(CONFIG, 7, Position.START)) {
+            registry.add(7, 1 << 24);
             CompletableFuture<Batch> next = feed.nextBatchAsync(100, LONG);
             List<CompletableFuture<Place>> places = new ArrayList<>();
             for (int number = 0; number < 5000; number++) {
@@ -211,9 +219,13 @@ public final class ClientTest {
                 }
                 feed.ack(batch.position());
                 if (seq == places.size()) {
-                    return;
+                    break;
                 }
             }
+            while (!feed.isAcked()) {
+                Thread.yield();
+            }
+            registry.remove(7);
         }
     }
 
@@ -291,6 +303,57 @@ public final class ClientTest {
         }
     }
 
+    /** A client, after {@code use} has got the future of a send that the servers refuse. */
+    private static Client afterARefusal(Consumer<CompletableFuture<Place>> use) {
+        Client client = Client.connect(CONFIG);
+        String id = client.newId();
+        check(client.order(id, ids(80), 0).tx().equals(Request.txOf(id)));
+        CompletableFuture<Place> refused = client.sendAsync(id, ids(81), NONE);
+        use.accept(refused);
+        while (!refused.isDone()) {
+            Thread.yield();
+        }
+        return client;
+    }
+
+    private static void closeThrowsOnlyTheFailuresThatWereNotRead() {
+        List<Consumer<CompletableFuture<Place>>> ignoring = List.of(future -> {}, future -> future.thenRun(() -> {}));
+        for (var use : ignoring) {
+            Client client = afterARefusal(use);
+            check(fails(ErrorCode.TX_DIFFERS, "has not read", client::close).getCause() != null);
+            client.close();
+            check(afterARefusal(use).close(LONG).size() == 1);
+        }
+        afterARefusal(future -> fails(ErrorCode.TX_DIFFERS, "", future::join)).close();
+        afterARefusal(future -> fails(ErrorCode.TX_DIFFERS, "", future.thenApply(Place::order)::join)).close();
+        afterARefusal(future -> future.thenApply(Place::order).exceptionally(error -> 0L)).close();
+
+        Client caller = Client.connect(CONFIG);
+        String id = caller.newId();
+        caller.send(id, ids(80), NONE);
+        caller.callAsync(id, ids(81), NONE);
+        fails(ErrorCode.TX_DIFFERS, "has not read", caller::close);
+
+        try (Client retrying = Client.connect(CONFIG)) {
+            CompletableFuture<Place> refused = retrying.sendAsync(id, ids(81), NONE);
+            while (!refused.isDone()) {
+                Thread.yield();
+            }
+            retrying.send(id, ids(80), NONE);
+        }
+    }
+
+    private static void waitingForARefusedAcknowledgementThrows() {
+        try (var feed = Subscription.open(CONFIG, 80)) {
+            feed.ack(feed.nextBatch(1, LONG).bookmark());
+            fails(ErrorCode.GONE, "not registered", () -> {
+                while (!feed.isAcked()) {
+                    Thread.yield();
+                }
+            });
+        }
+    }
+
     private static void threadsTakeTurnsAtScarceRoom() {
         try (Client client = Client.connect(CONFIG.withInFlightMax(1))) {
             AtomicInteger left = new AtomicInteger(400);
@@ -335,6 +398,7 @@ public final class ClientTest {
         CompletableFuture<Batch> waiting = feed.nextBatchAsync(1, LONG);
         Reader reader = Reader.open(CONFIG);
         var query = reader.async(it -> it.order(0, 1));
+        check(fails(ErrorCode.CLOSED, "has not read", client::close).mayHavePlace());
         for (int twice = 0; twice < 2; twice++) {
             client.close();
             impatient.close();
