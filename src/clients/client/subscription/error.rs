@@ -236,7 +236,8 @@ impl fmt::Display for SubscriptionError {
             Self::CursorNameNeeded(id) => write!(
                 f,
                 "the subscription does not name a cursor, but {id} has only named cursors; pass your cursor's name \
-                 when you subscribe (see `ordain participant list`)"
+                 when you subscribe (see `ordain participant list`). To read without a cursor, pass a position, such \
+                 as the start, and do not acknowledge"
             ),
             Self::SharedCursor(id) => write!(
                 f,
