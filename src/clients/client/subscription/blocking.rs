@@ -393,6 +393,12 @@ impl Subscription {
         self.machine.acks.is_refused()
     }
 
+    /// Returns that refusal, without asking the servers again as a wait would.
+    #[doc(hidden)]
+    pub fn check_ack(&mut self) -> Result<(), SubscriptionError> {
+        if self.is_ack_refused() { Err(self.machine.acks.report_refusal()) } else { Ok(()) }
+    }
+
     /// The highest number that anybody is known to have acknowledged on the cursor since this subscription began.
     #[doc(hidden)]
     #[must_use]
