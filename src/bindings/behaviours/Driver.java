@@ -69,6 +69,12 @@ public final class Driver {
                     return save(patient.participant(number.applyAsLong(1), number.applyAsLong(2), 1000), words[3]);
                 }
             }
+            case "new-id" -> {
+                return client.newId();
+            }
+            case "send-id" -> {
+                return client.send(words[2], request.get().participants(), new byte[200]).order();
+            }
             case "token" -> {
                 return client.retryToken();
             }
@@ -108,6 +114,11 @@ public final class Driver {
                 feed.setSilenceLimit(Duration.ofSeconds(5));
             }
             case "cursor" -> feed = Subscription.ofCursor(config, number.applyAsLong(1), words[2], "");
+            case "go-on" -> {
+                long id = number.applyAsLong(1);
+                feed = words[2].equals("-") ? Subscription.open(config, id)
+                                            : Subscription.ofCursor(config, id, words[2]);
+            }
             case "next" -> {
                 Batch batch = feed.nextBatch(1000, time.get());
                 return batch.transactions().size() + " " + batch.bookmark();

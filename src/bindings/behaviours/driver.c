@@ -90,7 +90,7 @@ static ordain_error last_error;
 
 static int run(const char *line) {
     uint32_t id = 0, number;
-    char bookmark[ORDAIN_BOOKMARK_SIZE], name[33], path[200];
+    char bookmark[ORDAIN_BOOKMARK_SIZE], stored[ORDAIN_ID_SIZE], name[33], path[200];
     const ordain_batch *batch;
     int code = ORDAIN_OK;
     if (sscanf(line, "connect %u", &config.timeout_ms) == 1)
@@ -109,6 +109,14 @@ static int run(const char *line) {
     if (sscanf(line, "ack %127s", bookmark) == 1) return ordain_acknowledge(feed, bookmark, NULL);
     if (sscanf(line, "submit %u %u", &id, &number) == 2) {
         while (!code && number--) code = send_to(id, false);
+    } else if (!strcmp(line, "new-id\n")) {
+        if (!(code = ordain_new_id(client, stored, NULL))) sprintf(values, " %s", stored);
+    } else if (sscanf(line, "send-id %u %127s", &id, stored) == 2) {
+        ordain_request request = {.participants = &id, .participant_count = 1, .data = data, .data_len = sizeof data};
+        const ordain_place *place;
+        if ((code = ordain_set_id(&request, stored, NULL))) return code;
+        if (!(code = ordain_send(client, &request, &place, NULL)))
+            sprintf(values, " %llu", (unsigned long long)place->order);
     } else if (!strcmp(line, "token\n")) {
         const char *token;
         if (!(code = ordain_retry_token(client, &token, NULL))) sprintf(values, " %s", token);
@@ -133,14 +141,17 @@ static int run(const char *line) {
         ordain_client_close(client);
     } else if (sscanf(line, "subscribe %u %127s %u", &id, bookmark, &number) == 3) {
         options.silence_limit_ms = number;
-        code = ordain_subscribe_with(&config, &options, &id, strcmp(bookmark, "-") ? bookmark : NULL, &feed, NULL);
+        code = ordain_subscribe_with(&config, &options, &id, strcmp(bookmark, "-") ? bookmark : "", &feed, NULL);
     } else if (sscanf(line, "cursor %u %32s", &id, name) == 2) {
-        code = ordain_subscribe_at(&config, &options, &id, name, NULL, &feed, NULL);
+        code = ordain_subscribe_at(&config, &options, &id, name, "", &feed, NULL);
+    } else if (sscanf(line, "go-on %u %32s", &id, name) == 2) {
+        code = strcmp(name, "-") ? ordain_subscribe_at(&config, &options, &id, name, NULL, &feed, NULL)
+                                 : ordain_subscribe(&config, id, NULL, &feed, NULL);
     } else if (sscanf(line, "behind %u %32s", &id, name) == 2) {
         ordain_options behind = options;
         behind.behind = name;
         behind.silence_limit_ms = 5000;
-        code = ordain_subscribe_with(&config, &behind, &id, NULL, &feed, NULL);
+        code = ordain_subscribe_with(&config, &behind, &id, "", &feed, NULL);
     } else if (sscanf(line, "save-next %199s", path) == 1) {
         if (!(code = ordain_next_batch(feed, 1000, 50000, &batch, NULL))) save(batch, path);
     } else if (sscanf(line, "save-query %u %u %199s", &id, &number, path) == 3) {

@@ -41,6 +41,10 @@ class Driver:
             case "save-query", to, first, folder:
                 with ordain.Reader(*ADDRESS, timeout=50) as reader:
                     return save(reader.participant(int(to), int(first)), folder)
+            case ["new-id"]:
+                return self.client.new_id()
+            case "send-id", to, stored:
+                return self.client.send(stored, [int(to)], DATA).order
             case ["token"]:
                 return self.client.retry_token()
             case "retry", to, token, number:
@@ -63,9 +67,13 @@ class Driver:
                 position = ordain.START if bookmark == "-" else bookmark
                 self.feed = ordain.Subscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
             case "cursor", to, name:
+                self.feed = ordain.Subscription(*ADDRESS, int(to), ordain.START, cursor=name)
+            case "go-on", to, "-":
+                self.feed = ordain.Subscription(*ADDRESS, int(to))
+            case "go-on", to, name:
                 self.feed = ordain.Subscription(*ADDRESS, int(to), cursor=name)
             case "behind", to, name:
-                self.feed = ordain.Subscription(*ADDRESS, int(to), behind=name, silence_limit=5)
+                self.feed = ordain.Subscription(*ADDRESS, int(to), ordain.START, behind=name, silence_limit=5)
             case "next", ms:
                 batch = self.feed.next_batch(timeout=int(ms) / 1000)
                 return f"{len(batch)} {batch.bookmark}"

@@ -5,11 +5,11 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use ordain_binding::Result;
 use ordain_binding::ordain::{
     Ask, Batch, Bookmark, Client, Connector, CursorId, Identity, Interrupter, Lookup, NodeId, Options, ParticipantSeq,
-    Reader, SendError, Span, SubmitError, Subscription, TxId,
+    Reader, RetryId, SendError, Span, SubmitError, Subscription, TxId,
 };
+use ordain_binding::{Error, Result};
 
 const DATA: &[u8] = &[0; 200];
 const HOUR: Span = Span::secs(3_600);
@@ -142,6 +142,11 @@ impl Driver {
                 let (batch, _) = cluster()?.reader(Span::secs(50))?.read(lookup, 1_000)?;
                 return Ok(save(&batch, folder));
             }
+            ["new-id"] => return Ok(self.client().new_id()?.to_string()),
+            ["send-id", to, stored] => {
+                let stored: RetryId = stored.parse().map_err(Error::argument)?;
+                return Ok(self.client().send(stored, &[id(to)], DATA)?.order.to_string());
+            }
             ["token"] => return Ok(self.client().retry_token()?.to_string()),
             [verb @ ("retry" | "call"), to, token, last] => {
                 let tx = TxId::new(u128::from(number(last)).to_be_bytes());
@@ -165,6 +170,10 @@ impl Driver {
             ["cursor", to, name] => {
                 let cursor = CursorId::new(Some(id(to)), name).expect("a name");
                 self.feed = Some(cluster()?.subscribe_at(cursor, Bookmark::START)?);
+            }
+            ["go-on", to, name] => {
+                let cursor = CursorId::new(Some(id(to)), if name == "-" { "" } else { name }).expect("a name");
+                self.feed = Some(cluster()?.subscribe_from_cursor(cursor)?);
             }
             ["behind", to, name] => {
                 self.feed = Some(cluster()?.behind(name)?.subscribe(Some(id(to)), Bookmark::START)?);

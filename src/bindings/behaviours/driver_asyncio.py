@@ -41,6 +41,10 @@ class Driver:
             case "save-query", to, first, folder:
                 async with ordain.AsyncReader(*ADDRESS, timeout=50) as reader:
                     return save(await reader.participant(int(to), int(first)), folder)
+            case ["new-id"]:
+                return await self.client.new_id()
+            case "send-id", to, stored:
+                return (await self.client.send(stored, [int(to)], DATA)).order
             case ["token"]:
                 return await self.client.retry_token()
             case "retry", to, token, number:
@@ -61,9 +65,13 @@ class Driver:
                 position = ordain.START if bookmark == "-" else bookmark
                 self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
             case "cursor", to, name:
+                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), ordain.START, cursor=name)
+            case "go-on", to, "-":
+                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to))
+            case "go-on", to, name:
                 self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), cursor=name)
             case "behind", to, name:
-                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), behind=name, silence_limit=5)
+                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), ordain.START, behind=name, silence_limit=5)
             case "next", ms:
                 with contextlib.suppress(asyncio.TimeoutError):
                     batch = await asyncio.wait_for(self.feed.next_batch(), int(ms) / 1000)

@@ -69,7 +69,7 @@ class Gateway:
         return json.loads(self.request("POST", "/v1/read", json.dumps(fields).encode()))
 
     def read_all(self, participant: int) -> list[Any]:
-        batch = self.read(participant=participant, wait_ms=0)
+        batch = self.read(participant=participant, wait_ms=0, after="")
         transactions = []
         while batch["transactions"]:
             transactions += batch["transactions"]
@@ -78,7 +78,7 @@ class Gateway:
 
 
 class Feed:
-    def __init__(self, gateway: Gateway, participant: int, bookmark: str, cursor: str, silence_ms: int) -> None:
+    def __init__(self, gateway: Gateway, participant: int, bookmark: str | None, cursor: str, silence_ms: int) -> None:
         self._gateway = gateway
         self._participant = participant
         self._cursor = cursor
@@ -161,7 +161,7 @@ class Driver:
         self.token = self.sends.token()
         return int(place["order"])
 
-    def subscribe(self, to: str, bookmark: str, cursor: str, silence_ms: int) -> None:
+    def subscribe(self, to: str, bookmark: str | None, cursor: str, silence_ms: int) -> None:
         self.participant = int(to)
         self.feed = Feed(self.reading_gateway(), self.participant, bookmark, cursor, silence_ms)
 
@@ -174,6 +174,11 @@ class Driver:
                 self.send(to, uuid4(), self.token)
             case "send-file", to, path:
                 self.send(to, uuid4(), self.token, Path(path).read_bytes())
+            case ["new-id"]:
+                return self.sends.request("GET", "/v1/new-id").decode()
+            case "send-id", to, stored:
+                place = self.sends.request("POST", f"/v1/send?participants={to}", DATA, {"Idempotency-Key": stored})
+                return json.loads(place)["order"]
             case ["token"]:
                 return self.sends.token()
             case "retry", to, token, number:
@@ -188,6 +193,8 @@ class Driver:
                 self.subscribe(to, "" if bookmark == "-" else bookmark, "", int(ms))
             case "cursor", to, name:
                 self.subscribe(to, "", name, 0)
+            case "go-on", to, name:
+                self.subscribe(to, None, "" if name == "-" else name, 0)
             case "behind", to, name:
                 self.subscribe(to, "", "", 5000)
                 self.feed.behind = name

@@ -11,6 +11,8 @@ The library's warnings go to its standard error.
 | send P | sends 200 bytes to participant P | |
 | send-file P FILE | sends the bytes of FILE | |
 | short-data | only in C: leaves out ORDAIN_LONG_DATA from now on | |
+| new-id | | an id |
+| send-id P ID | as `send`, with that id | the order number |
 | token | | a retry token |
 | retry P TOKEN N | as `send`, with a token and the id whose last byte is N | the ticket |
 | call P TOKEN N | the same as a call | the result |
@@ -20,6 +22,7 @@ The library's warnings go to its standard error.
 | close-client | | how many it gave up |
 | subscribe P BOOKMARK LIMIT_MS | `-` is the start; silence is an error after LIMIT_MS, unless that is 0 | |
 | cursor P NAME | subscribes from the start, at a named cursor | |
+| go-on P NAME | subscribes without a position; `-` is the unnamed cursor | |
 | behind P NAME | subscribes from the start, behind a standby; being withheld is an error after 5 s | |
 | next MS | takes a batch | its length and bookmark |
 | save-next FOLDER | takes a batch, and writes each transaction's data to FOLDER/SEQ | its length |
@@ -78,8 +81,9 @@ def run_ordain(words: str, folder: Path) -> None:
 class Server(contextlib.ExitStack):
     """A cluster of one with a journal, whose disk can go back to a snapshot."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, *settings: str) -> None:
         super().__init__()
+        self._flags = [word for setting in settings for word in ("--set", setting)]
         self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
         port = 8000 + 2 * number
         self.key = str(self._folder / "app.key")
@@ -91,8 +95,13 @@ class Server(contextlib.ExitStack):
     def run(self, words: str) -> None:
         run_ordain(words, self._folder)
 
+    def load(self) -> None:
+        """Has up to 4,000 other transactions ordered. It does not matter if a busy machine drops some."""
+        words = "load --config ordain.toml --rate 4000 --duration 1s --warmup 0s --clients 4"
+        subprocess.run([os.environ["ORDAIN"], *words.split()], cwd=self._folder, capture_output=True, check=False)
+
     def _start(self) -> None:
-        command = [os.environ["ORDAIN"], "serve", "--config", "ordain.toml", "--id", "1"]
+        command = [os.environ["ORDAIN"], "serve", "--config", "ordain.toml", "--id", "1", *self._flags]
         self._process = self.enter_context(subprocess.Popen(command, cwd=self._folder, stderr=subprocess.DEVNULL))
         self.callback(self._process.kill)
 
@@ -193,6 +202,10 @@ class Driver:
         assert self.process.stdin
         os.write(self.process.stdin.fileno(), f"{command}\n".encode())
 
+    def has_answer(self) -> bool:
+        assert self.process.stdout
+        return bool(select.select([self.process.stdout], [], [], 0)[0])
+
     def answer(self) -> str:
         assert self.process.stdout and select.select([self.process.stdout], [], [], TIMEOUT)[0], "the call hangs"
         return self.process.stdout.readline().decode().strip()
@@ -266,8 +279,8 @@ class Case(contextlib.ExitStack):
     def folder(self) -> Path:
         return Path(tempfile.mkdtemp(dir=self._folder))
 
-    def register(self, *flags: str) -> None:
-        self._participant("add", str(self.id), "--quota", "16KiB", *flags)
+    def register(self, *flags: str, quota: str = "16KiB") -> None:
+        self._participant("add", str(self.id), "--quota", quota, *flags)
 
     def remove(self, *flags: str) -> None:
         self._participant("remove", str(self.id), *flags)

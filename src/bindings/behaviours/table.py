@@ -13,6 +13,9 @@ from pathlib import Path
 
 from harness import PORT, Case, Driver, JournaledCluster, Server, cluster, wait_for
 
+# The fewest transactions that a server can be told to keep in memory.
+RETAINED = 1000
+
 Row = Callable[[Case], None]
 TABLE: list[tuple[Row, tuple[str, ...]]] = []
 
@@ -72,6 +75,7 @@ def close_is_bounded_and_says_what_it_gave_up(case: Case) -> None:
 
 @row(not_for=("http",))  # Nothing is open between requests.
 def close_waits_for_what_is_in_flight_and_leaves_no_thread(case: Case) -> None:
+    case.register(quota="1MiB")
     driver = case.open()
     driver.ok(f"submit {case.id} 100")
     assert driver.ok("close-client") == ["0"]
@@ -217,6 +221,100 @@ def cursor_moves_with_acks_and_its_removal_is_an_error(case: Case) -> None:
     case.remove("--cursor", "a")
     driver.ok(f"send {case.id}")
     driver.fails("loop 600000", "gone")
+
+
+def ack_without_a_cursor(case: Case) -> tuple[Driver, str]:
+    """Returns the driver, and its answer to the acknowledgement."""
+    driver = case.open()
+    driver.ok(f"send {case.id}")
+    return driver, driver.ask(f"ack {driver.read(1)}")
+
+
+@row()
+def ack_without_a_cursor_is_an_error(case: Case) -> None:
+    driver, answer = ack_without_a_cursor(case)
+    # A gateway waits for the servers' answer, and a library leaves it to the next call.
+    if answer != "error gone":
+        assert answer == "ok"
+        driver.fails("next 50000", "gone")
+
+
+@row(not_for=("c", "rust", "http"))  # Their closing returns nothing, or nothing is open between requests.
+def ack_without_a_cursor_is_an_error_at_close(case: Case) -> None:
+    driver, answer = ack_without_a_cursor(case)
+    assert answer == "ok"
+    driver.fails("close-feed", "gone")
+
+
+@row(not_for=("python", "asyncio", "java", "http"))
+def ack_without_a_cursor_is_logged_if_close_returns_nothing(case: Case) -> None:
+    driver, answer = ack_without_a_cursor(case)
+    assert answer == "ok"
+    driver.ok("close-feed")
+    assert "not registered" in driver.log()
+
+
+def goes_on_from_its_cursor(case: Case, name: str) -> None:
+    first = case.start()
+    for command in ("connect 60000", f"send {case.id}", f"send {case.id}", f"go-on {case.id} {name}"):
+        first.ok(command)
+    first.ok(f"ack {first.read(2)}")
+    wait_for("the cursor has moved", lambda: first.ok("next 100") and case.acked() == 2)
+    first.ok(f"send {case.id}")
+    unacknowledged = first.read(1)
+    first.ok("close-feed")
+    restarted = case.start()
+    restarted.ok(f"go-on {case.id} {name}")
+    assert restarted.read(1) == unacknowledged
+
+
+@row()
+def subscription_without_a_position_goes_on_from_the_unnamed_cursor(case: Case) -> None:
+    case.register()
+    goes_on_from_its_cursor(case, "-")
+
+
+@row()
+def subscription_without_a_position_goes_on_from_a_named_cursor_and_needs_its_name(case: Case) -> None:
+    case.register("--cursor", "a")
+    goes_on_from_its_cursor(case, "a")
+    for name in ("-", "misspelt"):
+        driver = case.start()
+        driver.ok(f"go-on {case.id} {name}")
+        driver.fails("next 50000", "gone")
+
+
+@row(not_for=("http",))  # A gateway notices only a reader that falls behind: see tests/system/gateway/reads.rs.
+def cursor_that_two_processes_share_is_an_error(case: Case) -> None:
+    case.register()
+    rivals = [case.open(), case.open()]
+    rivals[0].ok(f"send {case.id}")
+    for driver in rivals:
+        driver.ok(f"ack {driver.read(1)}")
+    for driver in rivals:
+        driver.tell("loop 600000")
+    wait_for("one of them is told", lambda: any(driver.has_answer() for driver in rivals))
+    assert next(driver for driver in rivals if driver.has_answer()).answer() == "error refused"
+
+
+@row()
+def stored_id_is_enough_for_a_late_retry_from_another_client(case: Case) -> None:
+    with Server(case.id, f"ledger.retain_entries={RETAINED}") as server:
+        first = case.start(server.key, server.address)
+        first.ok("connect 60000")
+        (stored,) = first.ok("new-id")
+        assert first.ok(f"send-id 1 {stored}") == ["1"]
+
+        def is_out_of_memory() -> bool:
+            server.load()
+            (new,) = first.ok("new-id")
+            return int(first.ok(f"send-id 1 {new}")[0]) > 3 * RETAINED
+
+        wait_for("the server has forgotten the id", is_out_of_memory)
+        late = case.start(server.key, server.address)
+        late.ok("connect 60000")
+        assert late.ok(f"send-id 1 {stored}") == ["1"]
+        late.fails(f"send-id 1 {stored[:-1]}", "invalid_argument")
 
 
 @row()
@@ -463,6 +561,7 @@ def history_beyond_the_cut_of_a_restore_is_an_error(case: Case) -> None:
 @row()
 def history_goes_on_after_a_restore_without_a_loss(case: Case) -> None:
     past = Past(case)
+    past.server.run("participant add 1 --config ordain.toml --timeout 60s")
     wait_for("the reader is served", lambda: past.driver.ask("query 1") == "ok 3")
     with past.server.stopped():
         past.server.restore(past.instance, "--lossless")

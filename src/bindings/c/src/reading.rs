@@ -260,7 +260,12 @@ pub extern "C" fn ordain_is_acked(
     report(error, || {
         let is_acked = required(is_acked, "is_acked")?.write(false);
         let feed = required(subscription, "subscription")?;
-        *is_acked = feed.waiting_for(wait_ms, |feed, _| Ok(feed.wait_acked(Span::millis(wait_ms.into()))?))?;
+        *is_acked = feed.waiting_for(wait_ms, |feed, _| {
+            let is_acked = feed.wait_acked(Span::millis(wait_ms.into()))?;
+            // Without a wait, that reports no refusal, and a program that keeps asking would do so for ever.
+            feed.check_ack()?;
+            Ok(is_acked)
+        })?;
         Ok(())
     })
 }

@@ -392,6 +392,29 @@ static void cursors() {
     ordain_registry_close(registry);
 }
 
+static void new_ids_and_a_missing_cursor(ordain_client *client) {
+    const uint32_t participant = 13;
+    const std::string none;
+    char id[ORDAIN_ID_SIZE];
+    ordain_request request = request_of(&participant, 1, none);
+    INVALID(ordain_new_id(client, nullptr, &error), "id is NULL");
+    OK(ordain_new_id(client, id, &error));
+    INVALID(ordain_set_id(nullptr, id, &error), "request is NULL");
+    INVALID(ordain_set_id(&request, std::string(id, std::strlen(id) - 1).c_str(), &error), "truncated");
+    OK(ordain_set_id(&request, id, &error) || ordain_send(client, &request, nullptr, &error));
+    OK(ordain_random_tx_id(&request.tx, &error));
+    INVALID(ordain_send(client, &request, nullptr, &error), "another transaction");
+
+    ordain_subscription *feed;
+    const ordain_batch *batch;
+    OK(ordain_subscribe(&config, participant, nullptr, &feed, &error) ||
+       ordain_next_batch(feed, 1, 60000, &batch, &error) || ordain_acknowledge(feed, batch->bookmark, &error));
+    bool is_acked = false;
+    while (ordain_is_acked(feed, 0, &is_acked, &error) == ORDAIN_OK) CHECK(!is_acked && poll(nullptr, 0, 1) == 0);
+    CHECK(error.code == ORDAIN_GONE && std::strstr(error.text, "not registered"));
+    ordain_subscription_close(feed);
+}
+
 static void signal_handler_ends_a_wait_once() {
     static ordain_subscription *feed;
     const ordain_batch *batch;
@@ -410,6 +433,10 @@ static void nothing_is_lost_when_a_server_is_killed(ordain_client *client, pid_t
     const uint64_t total = 3000;
     std::vector<uint64_t> user_at(total + 1), received{0};
     std::set<uint64_t> orders;
+    ordain_registry *registry;
+    OK(ordain_registry_open(&config, nullptr, &registry, &error) ||
+       ordain_registry_add(registry, id, 1 << 24, nullptr, &error));
+    ordain_registry_close(registry);
     ordain_subscription *feed;
     OK(ordain_subscribe(&config, id, nullptr, &feed, &error));
     for (uint64_t submitted = 0; orders.size() < total || received.size() <= total;) {
@@ -485,6 +512,7 @@ int main() {
     options_of_older_and_newer_programs(client);
     registry_bookmarks_and_closing();
     cursors();
+    new_ids_and_a_missing_cursor(client);
     signal_handler_ends_a_wait_once();
     nothing_is_lost_when_a_server_is_killed(client, pids[0]);
     ordain_client_close(client);

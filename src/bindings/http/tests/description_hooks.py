@@ -16,6 +16,8 @@ def before_load_schema(context: schemathesis.HookContext, description: dict[str,
         for parameter in description["paths"][path]["post"]["parameters"]:
             if parameter.get("name") == "Ordain-Retry-Token":
                 parameter["schema"]["enum"] = [os.environ["RETRY_TOKEN"]]
+                # A generated key is never one from /v1/new-id, so a send needs the token.
+                parameter["required"] = path == "/v1/send"
     read = description["components"]["schemas"]["ReadRequest"]["properties"]
     fresh = description["components"]["schemas"]["FreshRequest"]["properties"]
     for field in (read["after"], read["ack"], fresh["target"]):

@@ -185,9 +185,9 @@ class Site(Processes):
 
     def first_attempt(self) -> dict[str, str]:
         """The headers of a new transaction."""
-        token = self.settled("GET", "/v1/retry-token")
-        assert token.status == 200, token
-        return {"Idempotency-Key": secrets.token_hex(16), "Ordain-Retry-Token": token.body.decode()}
+        new_id = self.settled("GET", "/v1/new-id")
+        assert new_id.status == 200, new_id
+        return {"Idempotency-Key": new_id.body.decode()}
 
     def post(self, path: str, **fields: object) -> Any:
         answer = self.settled("POST", path, json.dumps(fields).encode())

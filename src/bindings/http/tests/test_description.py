@@ -22,7 +22,7 @@ def test_valid_requests_are_accepted_and_invalid_ones_rejected_as_described(site
     site.wait_healthy()
 
     site.environment["SCHEMATHESIS_HOOKS"] = str(HERE / "description_hooks.py")
-    site.environment["RETRY_TOKEN"] = site.first_attempt()["Ordain-Retry-Token"]
+    site.environment["RETRY_TOKEN"] = site.settled("GET", "/v1/retry-token").body.decode()
     command = [str(Path(sys.executable).with_name("schemathesis")), "--config-file", str(HERE / "schemathesis.toml")]
     command += ["run", "http://127.0.0.1:7080/openapi.json", "--header", f"Authorization: Bearer {site.secret}"]
     command += ["--checks", "all", "--max-examples", str(30 * EFFORT), "--seed", str(SEED), "--request-timeout", "70"]

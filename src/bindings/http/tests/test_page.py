@@ -51,7 +51,7 @@ def is_example(block: page.Block, following: page.Block) -> bool:
 
 def run_example(shell: Processes, name: str, commands: str, shown: str) -> None:
     # Each example has the variables of those before it, as in one shell.
-    shell.start(name, "bash", "-ec", f"source variables\n{commands}declare -p auth token ${{!GATEWAY_@}} >>variables")
+    shell.start(name, "bash", "-ec", f"source variables\n{commands}declare -p auth id ${{!GATEWAY_@}} >>variables")
     if " follow " in commands:
         lines = shown.count("\n")
         wait_for(name, lambda: shell.output(name).count("\n") >= lines or shell.running[name].poll() is not None)
@@ -70,7 +70,7 @@ def test_the_proxy_passes_the_routes_and_hides_the_rest(site: Site) -> None:
 
     too_long = site.request("POST", "/v1/send?participants=12", bytes(64_001), site.first_attempt())
     assert (too_long.status, too_long.json()["code"]) == (413, "data_too_long")
-    assert site.request("GET", "/v1/retry-token", headers={"Authorization": "Bearer wrong"}).status == 401
+    assert site.request("GET", "/v1/new-id", headers={"Authorization": "Bearer wrong"}).status == 401
     for path in ("/metrics", "/live", "/ready", "/"):
         assert site.request("GET", path).status == 404, path
 
@@ -88,8 +88,8 @@ def test_the_proxy_passes_the_routes_and_hides_the_rest(site: Site) -> None:
 
 
 def is_used(site: Site, gateway: str) -> bool:
-    site.request("GET", "/v1/retry-token")
-    return b'route="retry_token"' in site.request("GET", "/metrics", port=GATEWAYS[gateway]).body
+    site.request("GET", "/v1/new-id")
+    return b'route="new_id"' in site.request("GET", "/metrics", port=GATEWAYS[gateway]).body
 
 
 def test_a_fresh_read_waits_for_a_replica_that_is_behind(site: Site) -> None:

@@ -146,7 +146,8 @@ def test_replicas_and_callers_agree_with_a_serial_execution(cluster, tmp_path):
     with contextlib.ExitStack() as stack:
         site = Site(cluster, tmp_path, stack)
         play(site)
-        feed, ordered = stack.enter_context(ordain.Subscription(*cluster.address, ID, silence_limit=60)), {}
+        feed = stack.enter_context(ordain.Subscription(*cluster.address, ID, ordain.START, silence_limit=60))
+        ordered = {}
         while len(ordered) < site.cursors()["audit"].last:
             ordered |= {tx.order: tx for tx in feed.next_batch(100_000)}
         stock, outcomes = serial_execution(ordered.values())

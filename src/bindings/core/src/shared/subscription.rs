@@ -12,8 +12,6 @@ use crate::error::{Code, Error, Result};
 
 /// A transaction that comes this soon after opening saves the program an empty batch.
 const ACK_DUE_AFTER: Span = Span::secs(1);
-/// A wait that is over at once. Unlike none at all, it makes `wait_acked` report a refusal.
-const SHORTEST_WAIT: Span = Span::new(1);
 
 fn due(subscription: &Subscription) -> LocalTime {
     let sleep = Span::new(u64::try_from(subscription.sleep_max().as_nanos()).unwrap_or(u64::MAX));
@@ -72,9 +70,7 @@ impl SharedSubscription {
     /// If the servers have refused it, since a program that waits for it would wait for ever.
     pub fn is_acked(&self) -> Result<bool> {
         self.with(|subscription| {
-            if subscription.is_ack_refused() {
-                return Ok(subscription.wait_acked(SHORTEST_WAIT)?);
-            }
+            subscription.check_ack()?;
             // The socket is not read here, because an event loop may be waiting for it.
             Ok(subscription.is_acked())
         })
