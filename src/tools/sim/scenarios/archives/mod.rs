@@ -2,6 +2,7 @@
 //!
 //! | file | holds |
 //! |---|---|
+//! | `backups` | what a backup fetches of the archives, and when a restore refuses to leave a cursor with a gap |
 //! | `deletions` | which files are deleted when reads fail, disks fill up, or clocks are wrong (R-DELETE, R-REREAD) |
 //! | `expired` | how a sender that keeps its order recovers from a long outage (R-RESUME) |
 //! | `gone` | when a reader is told that a transaction is gone (R-GONE) |
@@ -12,6 +13,7 @@
 //! | `stalls` | S269: archives that store nothing, and what senders and operators are told (R-STALL, R-HOLE, R-HELD) |
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
+mod backups;
 mod deletions;
 mod expired;
 mod gone;
