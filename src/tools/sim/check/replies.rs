@@ -54,7 +54,7 @@ impl Checks {
         let known = self.model.answer(&key);
         let order = answer.order;
         hold!(
-            self.model.is_answer(&key, order) || self.model.is_readers_answer(&key, order),
+            self.model.is_answer(&key, order),
             "I7",
             "{key:?} is answered with number {order}; its number is {known:?}"
         );

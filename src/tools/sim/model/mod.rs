@@ -224,11 +224,12 @@ impl Model {
         let is_by_id = is_in_order(key) && self.answer(&end_of_window).is_some();
         let body = |order| self.record(order).map(|record| &record.body);
         self.answer(key).is_some_and(|own| own == order || (is_by_id && own < order && body(own) == body(order)))
+            || self.is_readers_answer(key, order)
     }
 
     /// R-SENDER: whether the ledger has refused a request that repeats another sender's transaction with this number.
     /// The servers then give its place to a principal that may read it, which every simulated one may.
-    pub(super) fn is_readers_answer(&self, key: &Key, order: u64) -> bool {
+    fn is_readers_answer(&self, key: &Key, order: u64) -> bool {
         let Some(record) = self.record(order) else { return false };
         let is_foreign = record.sender.is_some_and(|sender| sender != key.principal);
         is_foreign && !is_in_order(key) && self.was_refused(key, record.body.tx, Refusal::TxDiffers, 0)
