@@ -9,11 +9,10 @@ int main(void) {
     ordain_subscription *feed = NULL;
     const ordain_batch *batch = NULL;
     char id[ORDAIN_ID_SIZE];
-    ordain_position start = {0};
     ordain_error error;
     int failed = ordain_connect(&config, &client, &error) || ordain_new_id(client, id, &error) ||
                  ordain_set_id(&request, id, &error) || ordain_send(client, &request, NULL, &error) ||
-                 ordain_subscribe(&config, 12, &start, &feed, &error) ||
+                 ordain_subscribe(&config, 12, &(ordain_position){0}, &feed, &error) || /* from the start */
                  ordain_next_batch(feed, 1000, 5000, &batch, &error);
     for (size_t i = 0; !failed && i < batch->count; i++) {
         const ordain_transaction *tx = &batch->transactions[i];

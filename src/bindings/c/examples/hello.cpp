@@ -13,12 +13,10 @@ int main() {
     ordain_subscription *feed;
     const ordain_batch *batch;
     char id[ORDAIN_ID_SIZE];
-    const ordain_position start{};
     check(ordain_connect(&config, &client, &error));
-    check(ordain_new_id(client, id, &error));
-    check(ordain_set_id(&request, id, &error));
+    check(ordain_new_id(client, id, &error) || ordain_set_id(&request, id, &error));
     check(ordain_send(client, &request, nullptr, &error));
-    check(ordain_subscribe(&config, participant, &start, &feed, &error));
+    check(ordain_subscribe_with(&config, nullptr, &participant, "", &feed, &error)); // "": from the start
     check(ordain_next_batch(feed, 1000, 5000, &batch, &error));
     for (auto tx = batch->transactions; tx != batch->transactions + batch->count; tx++)
         std::cout << tx->seq << ": " << std::string(tx->data, tx->data + tx->data_len) << '\n';

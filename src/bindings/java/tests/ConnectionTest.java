@@ -151,16 +151,23 @@ public final class ConnectionTest {
         replicas.forEach(Thread::start);
         try (var client = Client.connectInOrder(CONFIG)) {
             List<CompletableFuture<byte[]>> paid = new ArrayList<>();
+            List<CompletableFuture<byte[]>> declined = new ArrayList<>();
             for (int index = 1; index <= 200; index++) {
                 paid.add(client.callAsync(UUID.randomUUID(), both, "yes".getBytes()));
                 if (index % 10 == 5) {
-                    client.callAsync(UUID.randomUUID(), both, "no".getBytes());
+                    declined.add(client.callAsync(UUID.randomUUID(), both, "no".getBytes()));
                 }
             }
             for (int index = 1; index <= paid.size(); index++) {
                 String drawn = new String(paid.get(index - 1).join());
                 if (!drawn.equals(Integer.toString(index))) {
                     throw new AssertionError("call " + index + " has drawn " + drawn);
+                }
+            }
+            for (CompletableFuture<byte[]> call : declined) {
+                Throwable error = call.handle((result, thrown) -> thrown).join();
+                if (!(error instanceof OrdainException it && it.code() == ErrorCode.DECLINED)) {
+                    throw new AssertionError("a call was not declined", error);
                 }
             }
         } finally {
