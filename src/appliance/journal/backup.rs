@@ -2,8 +2,8 @@
 //!
 //! **Why it is no journal.** It holds a ledger, and neither a configuration nor a vote, so no server can start from it.
 //! **Invariants**: no byte is used before its checksum is verified.
-//! **Old files.** Version 3 is written, and versions 1 and 2 are read as well. They end after their rows, and the header
-//! of version 1 ends after the servers' addresses.
+//! **Old files.** Version 3 is written, and versions 1 and 2 are read as well. They end after their rows, and the
+//! header of version 1 ends after the servers' addresses.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Transactions that a cursor still needs, and that only the archives have. A backup has them, or says that it does not.
+//! Transactions that a cursor still needs, and that only the archives have. A backup has them, or it fails.
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `ordain backup`: writes a snapshot of a running server's ledger to a file, with what its cursors need of the archives.
+//! `ordain backup`: writes a running server's ledger to a file, with what its cursors need of the archives.
 //!
 //! `follow` is the standby's `--follow`, `copy` is `ordain journal copy`, and `inspect` checks and exports archives.
 //! **Not here**: the files ([`ordain_recovery::backup`]), the transfer (`client::query::backup`).

@@ -1,7 +1,7 @@
 //! The archive files within a backup. They are read where they are, as if the backup were a read-only directory.
 //!
-//! **Why they are not unpacked.** They may be as large as a whole archive, and a restore that only shows its plan should
-//! need no disk space. Only those from a pipe go into a temporary file, since a pipe cannot be read twice.
+//! **Why they are not unpacked.** They may be as large as a whole archive, and a restore that only shows its plan
+//! should need no disk space. Only those from a pipe go into a temporary file, since a pipe cannot be read twice.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -140,8 +140,8 @@ impl InheritedArchives {
         let needed_bytes = bytes_of(&cover(&self.pieces, self.needed()));
         if limit == 0 && needed_bytes > 0 {
             notices.warn(format_args!(
-                "server {id} has no archive (archive.size is 0), but registered readers still need {} of archive files. \
-                 The files are kept in archive.dir, and those readers wait until you set archive.size",
+                "server {id} has no archive (archive.size is 0), but registered readers still need {} of archive \
+                 files. The files are kept in archive.dir, and those readers wait until you set archive.size",
                 size(needed_bytes)
             ));
         } else if limit == 0 {
