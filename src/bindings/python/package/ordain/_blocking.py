@@ -55,7 +55,7 @@ class _Closing:
         try:
             self._leave_block()
         except OrdainError as error:
-            if not any(raised):
+            if not any(raised) or (isinstance(raised[1], SystemExit) and not raised[1].code):
                 raise
             # The block's own exception must not be replaced, since the program may be about to catch it.
             _log.warning("%s", error)

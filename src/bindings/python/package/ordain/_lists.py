@@ -46,8 +46,10 @@ class _List:
         wait_for: WaitFor,
         *,
         in_order: bool,
+        first_token: Callable[[], str | None],
     ) -> None:
-        """`sender` is a lane, or the client itself."""
+        """`sender` is a lane, or the client itself. `first_token` is for the first transaction, unless it has one."""
+        self._first_token = first_token
         self._sender = sender
         self.is_dropped = False
         self._client = client
@@ -181,7 +183,7 @@ class _List:
         due = 0.0
         for index, (tx, ids, data) in enumerate(transactions):
             participants = ids if isinstance(ids, sequences) else list(ids)
-            token = self._first_token(tx) if index == 0 else None
+            token = self._first_token() if index == 0 and not isinstance(tx, str) else None
             is_due = now() >= due
             if is_due:
                 self._collect(0)
@@ -197,11 +199,6 @@ class _List:
                 # This sends what is queued. The source may be slow to give its next transaction.
                 self._collect(0)
                 due = now() + _LINGER
-
-    def _first_token(self, tx: Id) -> str | None:
-        """With the client's token, a lane fails if the cluster has lost transactions that only the client has seen."""
-        has_own_token = isinstance(tx, str)
-        return None if has_own_token or self._sender is self._client else self._client.retry_token()
 
     def _collect(self, timeout: float | None) -> None:
         self._check_process()
@@ -271,11 +268,13 @@ class Lists:
         self._lanes: list[_native.Client] = []
         self._free_lanes: deque[_native.Client] = deque()
         self._borrowers: dict[_List, _native.Client] = {}
+        # What the client had seen when each lane last got its token.
+        self._seen_by_lane: dict[_native.Client, str | None] = {}
         # The lists whose iterator the program has, and those whose iterator it has dropped.
         self._held: dict[_List, None] = {}
         self._dropped: dict[_List, None] = {}
         # The first failure that was not read, by the id of its process, until it is raised.
-        self._unread: dict[int, Exception] = {}
+        self._unread: dict[int, BaseException] = {}
 
     def lanes(self) -> list[_native.Client]:
         """All lanes that were opened."""
@@ -294,7 +293,14 @@ class Lists:
         source = iter(transactions)
         needs_lane = in_order and not self._is_client_in_order
         sender = self._borrow_lane(client) if needs_lane else client
-        new = _List(client, sender, source, wait_for, in_order=in_order or self._is_client_in_order)
+        new = _List(
+            client,
+            sender,
+            source,
+            wait_for,
+            in_order=in_order or self._is_client_in_order,
+            first_token=lambda: self._token_for(sender, client) if needs_lane else None,
+        )
         if needs_lane:
             self._borrowers[new] = sender
         self._held[new] = None
@@ -315,11 +321,23 @@ class Lists:
         failure = self._take_unread()
         return unread(failure, "a list of transactions has failed") if failure else None
 
+    def _token_for(self, lane: _native.Client, client: _native.Client) -> str | None:
+        """With the client's token, a lane fails if the cluster has lost transactions that only the client has seen."""
+        if lane in self._seen_by_lane and self._seen_by_lane[lane] == client._last_token():
+            # The client has seen nothing new, and the lane's own lists may have made its token too old.
+            return None
+        token = client.retry_token()
+        self._seen_by_lane[lane] = client._last_token()
+        return token
+
     def _on_drop(self, dropped: _List) -> None:
         dropped.is_dropped = True
         self._dropped[dropped] = None
         del self._held[dropped]
-        dropped.leave()
+        try:
+            dropped.leave()
+        except BaseException as interruption:  # noqa: BLE001 - A finalizer cannot raise, not even Ctrl-C.
+            self._unread.setdefault(os.getpid(), interruption)
         self._retire_if_done(dropped)
 
     def _retire_if_done(self, dropped: _List) -> None:
@@ -338,7 +356,11 @@ class Lists:
             self._unread.setdefault(os.getpid(), failure)
 
     def _take_unread(self) -> Exception | None:
-        return self._unread.pop(os.getpid(), None)
+        """Raises an interruption, such as `KeyboardInterrupt`, as it is."""
+        failure = self._unread.pop(os.getpid(), None)
+        if failure is None or isinstance(failure, Exception):
+            return failure
+        raise failure
 
     def _free_lane_of(self, each: _List) -> None:
         if lane := self._borrowers.pop(each, None):
