@@ -93,8 +93,9 @@ impl fmt::Display for Unchosen {
         )?;
         self.write_lines(f, |choice| choice.safe)?;
         f.write_str(
-            "\nFor an open cluster, and to keep an existing cluster working as before (the manual's page on security \
-             shows how to secure it afterwards):",
+            "\nFor an open cluster, which is what a file without these settings meant before release 0.1.6 (if the \
+             cluster already has a journal, keep it on; the manual's page on security shows how to secure an open \
+             cluster):",
         )?;
         self.write_lines(f, |choice| choice.open)
     }

@@ -26,7 +26,7 @@ use crate::wait;
 const NO_WAIT: Span = Span::new(0);
 /// A wait that is over at once. Unlike [`NO_WAIT`], it makes `wait_acked` report a refusal.
 const SHORTEST_WAIT: Span = Span::new(1);
-/// How long a cursor's first read waits for the servers to confirm or refuse its acknowledgement.
+/// How long a read waits for the servers to confirm or refuse an acknowledgement.
 const CONFIRMATION_MAX: Span = Span::secs(1);
 /// How often a waiting read checks whether the gateway is stopping.
 const CHECK_EVERY: Span = Span::millis(250);
@@ -152,7 +152,22 @@ impl Feeds {
         if let Some(acknowledging) = read.for_other_ack() {
             self.serve(&acknowledging).await?;
         }
+        if read.after.is_none() {
+            self.confirm_last_ack(read.cursor).await.map_err(Error::from)?;
+        }
         self.serve(read).await
+    }
+
+    /// A read that begins at the cursor would repeat what its reader has just acknowledged, unless the servers have
+    /// recorded that first.
+    async fn confirm_last_ack(&self, cursor: CursorId) -> Result<(), SubscriptionError> {
+        let is_pending = |feed: &Feed| feed.standing.cursor == cursor && !feed.subscription.is_acked();
+        let Some(index) = self.idle.borrow().iter().rposition(is_pending) else { return Ok(()) };
+        let mut feed = self.idle.borrow_mut().remove(index);
+        let _in_use = InUse::begin(&self.in_use);
+        wait_acked(&mut feed.subscription, clock::monotonic().plus(CONFIRMATION_MAX)).await?;
+        self.idle.borrow_mut().push(feed);
+        Ok(())
     }
 
     async fn serve(&self, read: &Read) -> Result<Batch, Problem> {
@@ -161,7 +176,8 @@ impl Feeds {
         let mut feed = self.feed_for(read)?;
         let _in_use = InUse::begin(&self.in_use);
         if !is_cursor_known && let Some(ack) = read.usable_ack() {
-            confirm(&mut feed.subscription, ack, began.plus(CONFIRMATION_MAX)).await.map_err(Error::from)?;
+            feed.subscription.acknowledge(ack).map_err(Error::from)?;
+            wait_acked(&mut feed.subscription, began.plus(CONFIRMATION_MAX)).await.map_err(Error::from)?;
         }
         let answer = match self.wait(&mut feed.subscription, read, began).await.map_err(Error::from)? {
             Waited::Batch(batch) => Ok(batch),
@@ -270,9 +286,8 @@ impl Feeds {
     }
 }
 
-/// Acknowledges, and fails if the servers refuse that by `deadline`. Any other trouble is left for the read to find.
-async fn confirm(subscription: &mut Subscription, ack: Bookmark, deadline: LocalTime) -> Result<(), SubscriptionError> {
-    subscription.acknowledge(ack)?;
+/// Fails if the servers refuse the last acknowledgement by `deadline`. Any other trouble is left for the read to find.
+async fn wait_acked(subscription: &mut Subscription, deadline: LocalTime) -> Result<(), SubscriptionError> {
     while !subscription.wait_acked(SHORTEST_WAIT)? && !subscription.has_ended() && clock::monotonic() < deadline {
         wait::readable(subscription.as_fd(), subscription.due().min(deadline)).await?;
     }

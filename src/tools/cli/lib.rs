@@ -22,6 +22,7 @@ use ordain_stats::commit::Commit;
 
 use self::flags::config::NoConfig;
 use self::restore::install as install_successor;
+use ordain_server::config::choices::Unchosen;
 
 mod backup;
 mod call;
@@ -237,6 +238,8 @@ pub fn main() -> ExitCode {
                     ""
                 };
                 out::error(format_args!("ordain: {error}{or}; see `{name} --help`"));
+            } else if error.cause::<Unchosen>().is_some() {
+                out::error_lines(format_args!("ordain: {error}"));
             } else if !error.is_silent() {
                 out::error(format_args!("ordain: {error}"));
             }

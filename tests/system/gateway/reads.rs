@@ -186,6 +186,22 @@ fn an_idle_subscription_is_closed() {
 }
 
 #[test]
+fn a_read_without_a_bookmark_begins_after_the_acknowledgement_just_before_it() {
+    let cluster = start_cluster(&[]);
+    run(&cluster, "participant add 7");
+    let gateway = Gateway::start(&cluster);
+    let keys = ["a", "b", "c", "d", "e"];
+    for key in keys {
+        gateway.order("7", key);
+    }
+    for key in keys {
+        let (read, bookmark) = gateway.insist(&Request::read(&json!({"participant": 7, "limit": 1}))).batch();
+        assert_eq!(read, [key]);
+        gateway.insist(&Request::read(&json!({"participant": 7, "ack": bookmark, "wait_ms": 0})));
+    }
+}
+
+#[test]
 fn two_readers_that_share_a_cursor_are_told() {
     let cluster = start_cluster(&[]);
     run(&cluster, "participant add 7");

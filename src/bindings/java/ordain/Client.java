@@ -18,6 +18,8 @@ import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
 import java.util.stream.Stream;
+import ordain.internal.UnreadFailures;
+import ordain.internal.WatchedFuture;
 
 /**
  * Has transactions ordered. It retries each for the timeout, at whichever server answers. Thread-safe: share one, and

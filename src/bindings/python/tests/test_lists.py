@@ -101,6 +101,22 @@ def test_leaving_the_loop_of_a_generator_is_reported_with_the_first_unsent_index
     assert f"from index {count_ordered(cluster)} on" in str(raised.value)
 
 
+def test_an_interruption_while_an_ignored_generator_is_sent_is_raised_by_close(client):
+    def interrupted():
+        yield from numbered(3)
+        raise KeyboardInterrupt
+
+    client.send_many(interrupted())
+    with pytest.raises(KeyboardInterrupt):
+        client.close()
+
+
+def test_a_successful_exit_does_not_hide_an_unread_failure(cluster):
+    with pytest.raises(ordain.OrdainError), ordain.Client(*cluster.address, timeout=LONG) as client:
+        client.send_many([refused(client)])
+        sys.exit(0)
+
+
 def test_a_program_may_give_up_a_generator_in_so_many_words_or_after_a_failure(client):
     endless = ((uuid4(), [7], b"") for _ in itertools.count())
     outcomes = client.send_many(endless)

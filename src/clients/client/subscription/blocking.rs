@@ -547,6 +547,9 @@ impl Connector {
         if !self.shares_cursors {
             feed.machine.watch_for_sharing();
         }
+        if after.is_at_cursor() {
+            feed.machine.begin_at_cursor();
+        }
         Ok(feed)
     }
 
@@ -557,9 +560,8 @@ impl Connector {
     /// # Errors
     /// As [`Subscription::open`]. If a named cursor is missing, [`Subscription::next_batch`] fails.
     pub fn subscribe_from_cursor(&self, cursor: impl Into<CursorId>) -> Result<Subscription, SubscriptionError> {
-        let mut feed = self.subscribe_at(cursor.into(), Bookmark::START)?;
-        feed.machine.begin_at_cursor();
-        Ok(feed)
+        let cursor = cursor.into();
+        self.subscribe_at(cursor, Bookmark::at_cursor(cursor.participant(), Position::START))
     }
 
     /// [`Connector::subscribe_at`] if there is a bookmark, and otherwise [`Connector::subscribe_from_cursor`].

@@ -1,8 +1,9 @@
 //! How far a subscriber has come: a [`Position`], or as opaque text a [`Bookmark`].
 //!
-//! **Format.** `b1-INSTANCE-SEQUENCE-NUMBER[-LANDMARK]-CHECKSUM`. The sequence is `pID`, `all` or `any`. The checksum
-//! is the first 8 hexadecimal digits of the BLAKE3 hash of what precedes its hyphen. A format that says more gets
-//! another number than 1 and keeps the checksum, so that this client knows it as newer.
+//! **Format.** `b1-INSTANCE-SEQUENCE-NUMBER[-LANDMARK]-CHECKSUM`. The sequence is `pID`, `all` or `any`. The first two
+//! have the prefix `c` if the bookmark stands for wherever the cursor is. The checksum is the first 8 hexadecimal
+//! digits of the BLAKE3 hash of what precedes its hyphen. A format that says more gets another number than 1 and keeps
+//! the checksum, so that this client knows it as newer.
 
 use std::error::Error;
 use std::fmt;
@@ -60,6 +61,9 @@ enum Sequence {
     Any,
     /// A participant's, or the whole order.
     Of(Option<NodeId>),
+    /// Likewise, but the subscriber had not yet learned where its cursor is. A program that stores this bookmark must
+    /// resume at the cursor again: from the start, it would repeat work that it has acknowledged.
+    AtCursorOf(Option<NodeId>),
 }
 
 impl Bookmark {
@@ -77,6 +81,15 @@ impl Bookmark {
         }
     }
 
+    /// The bookmark of a subscription that begins at its cursor, until it knows where that is.
+    pub(crate) const fn at_cursor(participant: Option<NodeId>, position: Position) -> Self {
+        Self { sequence: Sequence::AtCursorOf(participant), ..Self::new(participant, position) }
+    }
+
+    pub(crate) const fn is_at_cursor(self) -> bool {
+        matches!(self.sequence, Sequence::AtCursorOf(_))
+    }
+
     /// Its instance and number.
     #[must_use]
     pub const fn position(self) -> Position {
@@ -87,7 +100,11 @@ impl Bookmark {
     #[doc(hidden)]
     #[must_use]
     pub const fn at(self, seq: ParticipantSeq) -> Self {
-        Self { seq, landmark: Landmark::NONE, ..self }
+        let sequence = match self.sequence {
+            Sequence::AtCursorOf(participant) => Sequence::Of(participant),
+            other => other,
+        };
+        Self { sequence, seq, landmark: Landmark::NONE, ..self }
     }
 
     /// The bookmark of another transaction of the same batch.
@@ -104,7 +121,9 @@ impl Bookmark {
     /// Its position, unless it is known to be of another sequence.
     pub(crate) fn position_in(self, subscribed: Option<NodeId>) -> Result<Position, SubscriptionError> {
         match self.sequence {
-            Sequence::Of(given) if given != subscribed => Err(SubscriptionError::OtherSequence { given, subscribed }),
+            Sequence::Of(given) | Sequence::AtCursorOf(given) if given != subscribed => {
+                Err(SubscriptionError::OtherSequence { given, subscribed })
+            }
             _ => Ok(self.position()),
         }
     }
@@ -115,10 +134,14 @@ impl Bookmark {
         let sequence = fields.next()?;
         let seq = fields.next()?;
         let landmark = fields.next().map_or(Some(Landmark::NONE), Landmark::parse)?;
-        let sequence = match sequence {
-            "any" => Sequence::Any,
-            "all" => Sequence::Of(None),
-            id => Sequence::Of(Some(NodeId::new(id.strip_prefix('p')?.parse().ok()?))),
+        let participant = |text: &str| match text {
+            "all" => Some(None),
+            id => Some(Some(NodeId::new(id.strip_prefix('p')?.parse().ok()?))),
+        };
+        let sequence = match sequence.strip_prefix('c') {
+            Some(rest) => Sequence::AtCursorOf(participant(rest)?),
+            None if sequence == "any" => Sequence::Any,
+            None => Sequence::Of(participant(sequence)?),
         };
         let instance = Instance::new(u64::from_str_radix(instance, 16).ok()?);
         Some(Self { instance, sequence, seq: ParticipantSeq::new(seq.parse().ok()?), landmark })
@@ -138,10 +161,11 @@ pub(crate) fn checksum(body: &str) -> String {
 
 impl fmt::Display for Bookmark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |participant: Option<NodeId>| participant.map_or("all".to_owned(), |id| format!("p{}", id.get()));
         let sequence = match self.sequence {
             Sequence::Any => "any".to_owned(),
-            Sequence::Of(None) => "all".to_owned(),
-            Sequence::Of(Some(id)) => format!("p{}", id.get()),
+            Sequence::Of(participant) => name(participant),
+            Sequence::AtCursorOf(participant) => format!("c{}", name(participant)),
         };
         let landmark = if self.landmark == Landmark::NONE { String::new() } else { format!("-{}", self.landmark) };
         let body = format!("b1-{:016x}-{sequence}-{}{landmark}", self.instance.get(), self.seq.get());
@@ -204,7 +228,8 @@ mod tests {
         let last = Position::new(Instance::new(u64::MAX), ParticipantSeq::new(u64::MAX));
         let landmark = Landmark { order: OrderNo::new(5), stamp: u64::MAX };
         let longest = Bookmark::new(Some(NodeId::new(u32::MAX)), last).knowing(landmark);
-        for bookmark in [Bookmark::START, Bookmark::new(None, last), longest] {
+        let [whole, part] = [None, Some(NodeId::new(7))].map(|of| Bookmark::at_cursor(of, Position::START));
+        for bookmark in [Bookmark::START, Bookmark::new(None, last), longest, whole, part] {
             let text = bookmark.to_string();
             assert!(text.len() <= Bookmark::LEN_MAX && format!("{text} \n").parse() == Ok(bookmark), "{text}");
             for at in 1..text.len() {

@@ -210,7 +210,8 @@ impl fmt::Display for SubscriptionError {
                 f,
                 "the subscription cannot continue, because the servers no longer store sequence number {next} (the \
                  oldest available is {oldest}). Restore the participant from a newer copy. To make the servers keep \
-                 unacknowledged transactions from now on, register the participant with `ordain participant add`"
+                 unacknowledged transactions from now on, register the participant with `ordain participant add`, \
+                 unless you already have"
             ),
             Self::PastTheEnd { position, last } => write!(
                 f,

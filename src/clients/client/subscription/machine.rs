@@ -165,7 +165,7 @@ impl Machine {
 
     pub(super) const fn bookmark(&self) -> Bookmark {
         if self.resuming.is_some() {
-            return Bookmark::new(self.stream.participant, Position::new(self.instance, self.opened));
+            return Bookmark::at_cursor(self.stream.participant, Position::new(self.instance, self.opened));
         }
         self.stream.bookmark(self.instance)
     }

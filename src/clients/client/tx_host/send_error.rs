@@ -224,9 +224,9 @@ impl fmt::Display for SendError {
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::OutOfTurn => write!(
                 f,
-                "not ordered, because an earlier transaction from this client failed. Wait for the results of all \
-                 pending transactions, and call the client's `resume` method. Then resend the first failed transaction \
-                 and all later ones"
+                "not ordered by this attempt, because an earlier transaction from this client failed. Wait for the \
+                 results of all pending transactions, and call `resume` if you opened the client to send in order. \
+                 Then resend the first failed transaction and all later ones, with the same ids"
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,

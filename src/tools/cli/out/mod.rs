@@ -72,6 +72,11 @@ pub(super) fn error(text: impl fmt::Display) {
     note_at(Level::ERROR, &text.to_string());
 }
 
+/// As [`error`], for a message that is meant to have several lines.
+pub(super) fn error_lines(text: impl fmt::Display) {
+    text.to_string().lines().for_each(error);
+}
+
 /// As [`note`], and the journal of systemd gets it as a warning.
 pub(super) fn warning(text: impl fmt::Display) {
     note_at(Level::WARN, &text.to_string());

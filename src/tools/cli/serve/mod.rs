@@ -61,6 +61,7 @@ impl From<StartError> for Error {
         match error {
             passing if retry::is_transient(&passing) => Self::unreachable(passing),
             StartError::Key(key) => key.into(),
+            StartError::Unchosen(unchosen) => Self::usage(unchosen),
             StartError::Stats(FileError::Make { path, cause }) if cause.kind() == io::ErrorKind::PermissionDenied => {
                 let cause = permissions::explain_state(cause, &path, permissions::parent(&path));
                 Self::permission(format!("{}: {cause}", path.display()))

@@ -69,7 +69,17 @@ fn s366_each_run_of_a_program_goes_on_where_the_last_has_acknowledged_whatever_i
             dice.set(rng.u64(..));
             rng.u8(..10) == 0
         });
-        let runs = (0..12).flat_map(|_| cluster.call(|connector| apply(from_cursor(connector), 5).unwrap()));
+        let runs = (0..12).flat_map(|run| {
+            cluster.call(move |connector| {
+                let mut feed = from_cursor(connector);
+                if run % 2 == 1 {
+                    // This run stores its bookmark before a server has said where the cursor is, and starts again.
+                    let stored = feed.bookmark().to_string();
+                    feed = connector.subscribe(Some(PARTICIPANT), stored.parse().unwrap()).unwrap();
+                }
+                apply(feed, 5).unwrap()
+            })
+        });
         assert!(runs.eq(1..=60), "seed {seed}");
     }
 }

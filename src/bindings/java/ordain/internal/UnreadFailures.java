@@ -1,11 +1,12 @@
-package ordain;
+package ordain.internal;
 
 import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.UUID;
+import ordain.OrdainException;
 
 /** The failures of a client's futures that the program has not read. Closing the client reports them. */
-final class UnreadFailures {
+public final class UnreadFailures {
     /** Bounds the memory of a program that never reads its futures. */
     private static final int KEPT_MAX = 16_384;
 
@@ -15,7 +16,7 @@ final class UnreadFailures {
     private volatile boolean hasEverFailed;
 
     /** Records whether the program has looked at how one request ends. */
-    final class Receipt {
+    public final class Receipt {
         private final UUID tx;
         private volatile boolean isRead;
         private volatile OrdainException failure;
@@ -24,26 +25,26 @@ final class UnreadFailures {
             this.tx = tx;
         }
 
-        void markRead() {
+        public void markRead() {
             isRead = true;
             if (failure != null) {
                 remove(this);
             }
         }
 
-        void markFailed(OrdainException error) {
+        public void markFailed(OrdainException error) {
             // Each of the two methods writes before it reads, so at least one of them sees the other.
             failure = error;
             add(this);
         }
     }
 
-    Receipt receiptFor(UUID tx) {
+    public Receipt receiptFor(UUID tx) {
         return new Receipt(tx);
     }
 
     /** A retry has succeeded, so earlier failures of this transaction no longer matter. */
-    void markSucceeded(UUID tx) {
+    public void markSucceeded(UUID tx) {
         if (hasEverFailed) {
             synchronized (this) {
                 failures.remove(tx);
@@ -63,7 +64,7 @@ final class UnreadFailures {
     }
 
     /** Returns the failures by transaction, oldest first, and forgets them. */
-    synchronized Map<UUID, OrdainException> take() {
+    public synchronized Map<UUID, OrdainException> take() {
         Map<UUID, OrdainException> taken = new LinkedHashMap<>();
         failures.forEach((tx, receipt) -> taken.put(tx, receipt.failure));
         failures.clear();

@@ -1,4 +1,4 @@
-package ordain;
+package ordain.internal;
 
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -16,16 +16,16 @@ import java.util.function.Function;
  * <p>Each method that shows a failure marks the receipt as read. A stage such as {@code thenAccept} only passes a
  * failure on, so it is a future of this kind too, with the same receipt.
  */
-class WatchedFuture<T> extends CompletableFuture<T> {
-    final UnreadFailures.Receipt receipt;
+public class WatchedFuture<T> extends CompletableFuture<T> {
+    public final UnreadFailures.Receipt receipt;
     /** How many stages this future has made. A race can only make that too low, and so spare a report. */
     private int ownStages;
 
-    WatchedFuture(UnreadFailures.Receipt receipt) {
+    public WatchedFuture(UnreadFailures.Receipt receipt) {
         this.receipt = receipt;
     }
 
-    void fail(Throwable error) {
+    public void fail(Throwable error) {
         // A foreign future depends on this one, as with `allOf`. What becomes of the failure there cannot be seen.
         if (getNumberOfDependents() > ownStages) {
             receipt.markRead();
@@ -34,7 +34,7 @@ class WatchedFuture<T> extends CompletableFuture<T> {
     }
 
     /** A future of {@code convert}'s result, which gets a failure as it is, without marking it as read. */
-    <U> CompletableFuture<U> converted(Function<T, U> convert) {
+    public <U> CompletableFuture<U> converted(Function<T, U> convert) {
         WatchedFuture<U> converted = new WatchedFuture<>(receipt);
         super.whenComplete((value, error) -> {
             if (error == null) {
