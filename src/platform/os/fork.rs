@@ -27,19 +27,20 @@ impl Owner {
         // The kernel zeroes this page in a forked child, so its first byte is 1 only in the process that made it.
         let rights = libc::PROT_READ | libc::PROT_WRITE;
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-        // SAFETY: a new anonymous mapping, which is written only once it is known to exist.
-        unsafe {
-            let page = libc::mmap(std::ptr::null_mut(), 1, rights, flags, -1, 0);
-            if page == libc::MAP_FAILED {
-                return None;
-            }
-            if libc::madvise(page, 1, libc::MADV_WIPEONFORK) != 0 {
-                libc::munmap(page, 1);
-                return None;
-            }
-            page.cast::<u8>().write(1);
-            std::ptr::NonNull::new(page.cast())
+        // SAFETY: a new anonymous mapping overlaps nothing.
+        let page = unsafe { libc::mmap(std::ptr::null_mut(), 1, rights, flags, -1, 0) };
+        if page == libc::MAP_FAILED {
+            return None;
         }
+        // SAFETY: the page was just mapped, and nothing else refers to it.
+        if unsafe { libc::madvise(page, 1, libc::MADV_WIPEONFORK) } != 0 {
+            // SAFETY: likewise.
+            unsafe { libc::munmap(page, 1) };
+            return None;
+        }
+        // SAFETY: likewise, and it is writable.
+        unsafe { page.cast::<u8>().write(1) };
+        std::ptr::NonNull::new(page.cast())
     }
 
     #[cfg(not(target_os = "linux"))]

@@ -24,6 +24,9 @@ use crate::paths::{dirs_under, is_same_path};
 /// So many files are named in a message.
 const NAMED_MAX: usize = 4;
 
+/// A copy of the archive, whether its files are in a directory or in a backup.
+type AnyCopy = Copy<Box<dyn Files>>;
+
 /// Why a command reads an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -46,7 +49,7 @@ struct Source {
 
 impl Source {
     /// `None` if there is no file of an archive at the path.
-    fn open(path: &Path, origin: Origin) -> Result<Option<(Self, Copy<Box<dyn Files>>)>, Error> {
+    fn open(path: &Path, origin: Origin) -> Result<Option<(Self, AnyCopy)>, Error> {
         let failed = |cause| Error::io(path.display(), cause);
         let Some(copy) = Copy::open(path).map_err(failed)? else { return Ok(None) };
         let dir = if is_dir(path).map_err(failed)? { path.to_owned() } else { path.with_file_name(".") };

@@ -215,8 +215,8 @@ fn two_readers_that_share_a_cursor_are_told() {
     assert_eq!(gateway.insist(&next(&after_a)).batch().0, ["b"], "a reader may repeat its last read");
     assert_eq!(gateway.insist(&next(&after_b)).batch().0, ["c"]);
 
-    let slower = gateway.ask(&next(&after_a)).json();
-    assert!(slower["code"] == "refused" && slower["detail"].as_str().unwrap().contains("shares"), "{slower}");
+    let slower = gateway.ask(&next(&after_a)).expect(500, "refused");
+    assert!(slower["detail"].as_str().unwrap().contains("shares"), "{slower}");
     let onlooker = Request::read(&json!({"participant": 7, "after": after_a}));
     assert_eq!(gateway.insist(&onlooker).batch().0, ["b", "c"]);
 }

@@ -10,7 +10,7 @@ use ordain_tune::host::{Host, Knob};
 use ordain_tune::record::{self, Record, Undone};
 
 use super::history::{FIRST, SECOND, SEVENTH};
-use super::sample::{Kind, Sample, WRITERS_HOST};
+use super::sample::{Kind, Sample};
 use crate::support::load::{self, Load};
 use crate::support::releases::Program;
 use crate::support::{Run, ordain, printed, wait_until};
@@ -70,8 +70,8 @@ fn check_on_a_real_address(sample: &Sample) {
     let as_released = ["off", "auto", "false", "all", "all", "inherit", "inherit"];
     let production = ["required", "manual", "true", "none", "none", "none", "none"];
     let path = sample.file("real.toml");
-    let stored =
-        fs::read_to_string(sample.file("ordain.toml")).unwrap().replace(&WRITERS_HOST.to_string(), "192.0.2.1");
+    let host = Config::load(&sample.file("ordain.toml"), &[]).unwrap().servers()[0].host.clone();
+    let stored = fs::read_to_string(sample.file("ordain.toml")).unwrap().replace(&host, "192.0.2.1");
     let rows = || Config::load(&path, &[]).unwrap().rows().map(|row| (row.key, row.value)).collect::<BTreeMap<_, _>>();
     for (heading, values) in [(choices::OPEN, as_released), (choices::PRODUCTION, production)] {
         fs::write(&path, &stored).unwrap();

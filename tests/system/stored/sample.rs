@@ -16,7 +16,7 @@ use crate::support::{Cluster, STEADY, ordain, printed};
 
 const EXPECTED: &str = "expected.json";
 /// A restore asks the addresses in a backup whether those servers still run. No other test's server listens here.
-pub(super) const WRITERS_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
+const WRITERS_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 pub(super) const NO_EXPIRY: &str = "archive.age=none";
 /// The fields of commands' output that follow from the time at which the command runs.
 const OF_THE_MOMENT: [&str; 2] = ["age_s", "written_ago_ms"];

@@ -43,7 +43,8 @@ impl Collector {
 
     pub(super) fn add(&mut self, file: &EnclosedFile<'_>) -> Result<(), BackupError> {
         let name = Name::parse(file.name).ok_or(BackupError::Damaged(file.offset))?;
-        let offset = if self.is_pipe { self.save(file.bytes).map_err(explain_temporary)? } else { file.offset };
+        let offset =
+            if self.is_pipe { self.save(file.bytes).map_err(|cause| explain_temporary(&cause))? } else { file.offset };
         self.places.insert(name, offset..offset + file.bytes.len() as u64);
         Ok(())
     }
@@ -68,7 +69,7 @@ impl Collector {
     }
 }
 
-fn explain_temporary(cause: io::Error) -> io::Error {
+fn explain_temporary(cause: &io::Error) -> io::Error {
     let why = format!(
         "cannot keep the backup's archive files in a temporary file in {}: {cause}. Set TMPDIR to a writable directory \
          with enough space, or give the backup as a file instead of through a pipe",
