@@ -85,7 +85,8 @@ fn check_on_a_real_address(sample: &Sample) {
         refusal.expect(2, heading);
         choices::add_lines(&path, &refusal.err, heading);
         assert_eq!(rows(), expected);
-        assert!(run("config check real.toml").is_success());
+        // The settings are accepted now, so the check gets as far as the address, which is not this host's.
+        run("config check real.toml").expect(2, "this host has no such address");
     }
 }
 
