@@ -23,7 +23,7 @@ use crate::messages::{QuerySlot, Trust};
 use crate::order::Out;
 use crate::order::archive::Archive;
 use crate::order::queries::Readers;
-use crate::order::queries::claims::Claims;
+use crate::order::queries::claims::{Claim, Claims};
 use crate::order::readiness::Readiness;
 use crate::rights::Right;
 use crate::rights::denials::Why;
@@ -66,7 +66,7 @@ impl Pending {
     }
 
     fn is_claim(&self) -> bool {
-        self.is_subscriber_poll() && self.message.id == Backlog::CLAIM_ID
+        self.is_subscriber_poll() && self.message.id >= Backlog::CLAIM_ID_MIN
     }
 
     fn is_of_same_client(&self, other: &Self) -> bool {
@@ -164,7 +164,7 @@ impl WaitingReads {
             may_have_appended = true;
             match Self::why_not_backlog(replica, readiness, now, &pending) {
                 Some(reason) => Self::refuse_backlog(replica, out, pending.waiter, reason),
-                None if pending.is_claim() => self.answer_claim(replica, out, &pending),
+                None if pending.is_claim() => self.answer_claim(replica, out, now, &pending),
                 None if Self::needs_barrier(replica, &pending) => self.begin_read(replica, out, now, pending),
                 None => Self::answer_backlog(replica, out, archive, now, &pending),
             }
@@ -206,12 +206,14 @@ impl WaitingReads {
     }
 
     /// R-SOLE. A claim takes the right to acknowledge, or a mere reader could interrupt the cursor's owner.
-    fn answer_claim(&mut self, replica: &Replica<Waiter>, out: &mut Out, pending: &Pending) {
+    fn answer_claim(&mut self, replica: &Replica<Waiter>, out: &mut Out, now: Now, pending: &Pending) {
         let client = &pending.waiter.reply;
         let cursor = pending.message.subject();
         let may_act = out.guard.rights.to(Right::Act).names(client.principal, cursor.participant());
         let declined = if may_act && client.trust == Trust::Proved {
-            self.claims.is_contested(replica.ledger(), cursor, client.session.nonce).then_some(Declined::Stale)
+            let number = Backlog::claim_number(pending.message.id).unwrap_or_default();
+            let claim = Claim { subscriber: client.session.nonce, number, at: now.local };
+            self.claims.is_contested(replica.ledger(), cursor, claim).then_some(Declined::Stale)
         } else {
             Some(Declined::Forbidden)
         };

@@ -587,7 +587,7 @@ impl Machine {
             // From here on, the message is of the subscription's own instance.
             ToClient::Transactions(page) => self.route_page(now, server, page),
             ToClient::Backlogs(reply) => match &mut self.standby {
-                Some(standby) if ![READ_ID, Backlog::CLAIM_ID, Backlog::RESUME_ID].contains(&reply.head.id) => {
+                Some(standby) if reply.head.id != READ_ID && reply.head.id < Backlog::RESUME_ID => {
                     standby.on_reply(server, reply)
                 }
                 _ => self.on_cursor_reply(server, reply),

@@ -3,13 +3,13 @@
 //! Two such subscribers either apply each transaction twice, or let the servers delete what the slower one still needs.
 //! There are two signs:
 //! - The cursor moves past all that this subscription has acknowledged. That shows a rival which has come and gone.
-//! - A server says again and again that somebody else has *claimed* the cursor since this subscription did. That shows
+//! - A server says again and again that somebody else has renewed a *claim* on the cursor since this subscription did. That shows
 //!   a rival which keeps in step. Claims go to every server, because the two may read from different ones.
 
 use ordain_types::{LocalTime, ParticipantSeq, SERVERS_MAX, ServerId, ServerSet, Span};
 
 const CLAIM_EVERY: Span = Span::millis(500);
-/// So many claims in a row must be contested. One may be by a predecessor, and one by its delayed datagram.
+/// So many claims in a row must be contested, since a predecessor's last ones may arrive late.
 const CONTESTED_MIN: u8 = 3;
 
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub(super) struct Sharing {
     /// The servers that are still to get this round's claim, and those that have not answered theirs.
     unsent: ServerSet,
     unanswered: ServerSet,
+    round: u16,
     next_round: LocalTime,
     /// For each server, how many of the latest claims were contested.
     contested: [u8; SERVERS_MAX],
@@ -32,6 +33,7 @@ impl Sharing {
             servers,
             unsent: ServerSet::EMPTY,
             unanswered: ServerSet::EMPTY,
+            round: 0,
             next_round: LocalTime::default(),
             contested: [0; SERVERS_MAX],
             furthest: None,
@@ -54,21 +56,22 @@ impl Sharing {
         if self.unsent.is_empty() { self.next_round } else { LocalTime::new(0) }
     }
 
-    /// The server to send a claim to now, if any.
-    pub(super) fn poll(&mut self, now: LocalTime) -> Option<ServerId> {
+    /// The server to send a claim to now, if any, and the claim's number.
+    pub(super) fn poll(&mut self, now: LocalTime) -> Option<(ServerId, u16)> {
         if now >= self.next_round {
+            self.round = self.round.wrapping_add(1);
             self.next_round = now.plus(CLAIM_EVERY);
             self.unsent = self.servers;
             self.unanswered = self.servers;
         }
         let server = self.unsent.into_iter().next()?;
         self.unsent.remove(server);
-        Some(server)
+        Some((server, self.round))
     }
 
-    pub(super) fn on_claim_reply(&mut self, server: ServerId, is_contested: bool) {
-        // The network may duplicate a reply.
-        if !self.unanswered.contains(server) {
+    pub(super) fn on_claim_reply(&mut self, server: ServerId, number: u16, is_contested: bool) {
+        // The network may delay or duplicate a reply.
+        if number != self.round || !self.unanswered.contains(server) {
             return;
         }
         self.unanswered.remove(server);

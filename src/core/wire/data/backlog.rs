@@ -51,14 +51,20 @@ impl Backlog {
     /// A show or a list whose id is less than this after the client's last may be taken for another attempt at that
     /// one.
     pub const IDS_APART: u32 = 8;
-    /// A subscriber's acknowledgement of 0 with this id *claims* the cursor. It is declined as [`Declined::Stale`] if
-    /// the server's previous claim of that cursor was another subscriber's.
-    pub const CLAIM_ID: u32 = u32::MAX;
+    /// A subscriber's acknowledgement of 0 with this id or a higher one *claims* the cursor. The low 16 bits count its
+    /// claims. It is declined as [`Declined::Stale`] if another subscriber has renewed its own claim since the last.
+    pub const CLAIM_ID_MIN: u32 = 0xffff_0000;
     /// A subscriber's show with this id asks where to begin reading. The reply leaves out of `acked` what nobody has
     /// acknowledged, because the cursor was added after it.
-    pub const RESUME_ID: u32 = u32::MAX - 1;
+    pub const RESUME_ID: u32 = Self::CLAIM_ID_MIN - 1;
     /// A client that has not measured the round trip waits at most this long for one server, and then asks the next.
     pub const TIMEOUT_MAX: Span = Span::secs(4);
+
+    /// The number of the claim that has this id, if it is the id of a claim.
+    #[must_use]
+    pub fn claim_number(id: u32) -> Option<u16> {
+        u16::try_from(id.checked_sub(Self::CLAIM_ID_MIN)?).ok()
+    }
 
     /// Creates the message.
     #[must_use]

@@ -71,18 +71,18 @@ impl Machine {
             return Some(Message::Ack(Backlog::about(Backlog::RESUME_ID, cursor, Action::Show)).to(current));
         }
         self.active_sharing()?;
-        let server = self.sharing.as_mut()?.poll(now)?;
+        let (server, number) = self.sharing.as_mut()?.poll(now)?;
         let nothing = Action::Change(Change::Ack { seq: ParticipantSeq::default() });
-        Some(Message::Ack(Backlog::about(Backlog::CLAIM_ID, cursor, nothing)).to(server))
+        Some(Message::Ack(Backlog::about(Backlog::CLAIM_ID_MIN + u32::from(number), cursor, nothing)).to(server))
     }
 
     /// Handles a reply that shows the subscription's own cursor.
     pub(super) fn on_cursor_reply(&mut self, server: ServerId, reply: &BacklogsView<'_>) {
         let shown = reply.states().next().map(|state| state.acked);
         match reply.head.id {
-            Backlog::CLAIM_ID => {
+            id if let Some(number) = Backlog::claim_number(id) => {
                 if let Some(sharing) = &mut self.sharing {
-                    sharing.on_claim_reply(server, reply.head.declined == Some(Declined::Stale));
+                    sharing.on_claim_reply(server, number, reply.head.declined == Some(Declined::Stale));
                 }
             }
             // Without the right to see the cursor, there is none to read either, and that is reported.
