@@ -32,7 +32,7 @@ use ordain_support::wan::Wan;
 /// Measures some bounds in a network of its own, for so many rounds.
 type Case = fn(&Wan, u32, &mut Table) -> Result<(), Failure>;
 
-const CASES: [(&str, Case); 18] = [
+const CASES: [(&str, Case); 19] = [
     ("idle", rest::idle),
     ("epochs", rest::epochs),
     ("watchdog", rest::watchdog),
@@ -45,6 +45,7 @@ const CASES: [(&str, Case); 18] = [
     ("dry_buffers", floods::dry_buffers),
     ("principals", floods::principals),
     ("overload", floods::overload),
+    ("saturation", floods::saturation),
     ("faults", faults::under_load),
     ("back_off", faults::back_off),
     ("demo", commands::demo),

@@ -13,15 +13,13 @@ mod step;
 mod sweep;
 
 use ordain::Span;
-use ordain_workload::load::Phase;
 use serde_json::{Map, Value, json};
 
 use self::samples::Samples;
 use self::sweep::Kind;
-use crate::support::cluster::{self};
 use crate::support::floor::Floor;
-use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, count, spreads};
+use crate::support::load;
+use crate::support::metrics::spreads;
 use crate::support::targets::Targets;
 use crate::support::{Args, Failure, Found};
 
@@ -69,21 +67,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 }
 
 /// What slow servers order in a second.
-pub(super) fn capacity(args: &Args) -> Result<f64, Failure> {
+fn capacity(args: &Args) -> Result<f64, Failure> {
     load::capacity(SERVERS, &slowed(&[]), WINDOW, if args.quick { 1 } else { 3 }, Span::millis(500))
-}
-
-/// Offers fresh slow servers one rate from 512 sessions, with or without flow control.
-pub(super) fn sustained(rate: f64, is_controlled: bool, duration: Span) -> Result<Metrics, Failure> {
-    let cluster = cluster::start(SERVERS, &slowed(&[("flow.enabled", &is_controlled.to_string())]))?;
-    let mut generator = load::generator(&cluster, Shape { sessions: 512, timeout: sweep::TIMEOUT, ..PLAIN })?;
-    let report = load::run(&mut generator, Phase { rate, warmup: Span::new(duration.get() / 10), duration })?;
-    // Most requests are meant to be refused, so the question is how long the others take.
-    Ok(Metrics::from([
-        ("ordered_per_s", report.ordered_per_s),
-        ("ordered_p99_us", report.latency_us.p99),
-        ("unanswered", count(report.unanswered)),
-    ]))
 }
 
 /// Runs one round of all parts.

@@ -7,6 +7,7 @@ use ordain::{Choice, Client, NodeId, Options, ServerId, Span, TxId};
 use super::table::Limit::{LeastTimes, MostPlus};
 use super::table::Table;
 use super::{STEADY, add_calm, brief_load, ms_of, start};
+use crate::runs::production::overload::Servers;
 use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;
 use crate::support::rig::Rig;
@@ -111,5 +112,21 @@ pub(super) fn overload(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), 
         table.add("ordered a second in an overload, beside a light load", LeastTimes(2.0), light, flooded);
         table.add("share ordered of a light load afterwards", LeastTimes(1.0), 1.0, after.served());
     }
+    Ok(())
+}
+
+/// Servers in the production setting are offered three times their capacity. Nothing fails, so none may fall behind.
+pub(super) fn saturation(_: &Wan, rounds: u32, table: &mut Table) -> Result<(), Failure> {
+    let servers = Servers::start(true, &std::env::current_exe()?.with_file_name(""))?;
+    let capacity = servers.capacity()?;
+    let mut upsets = 0.0;
+    for _ in 0..rounds {
+        let flood = servers.offer(3.0 * capacity, Span::secs(10))?;
+        upsets += flood["upsets"];
+        table.add("ordered a second at three times the capacity", LeastTimes(0.8), capacity, flood["ordered_per_s"]);
+        table.add("their p99, ms", MostPlus(100.0), 0.0, flood["ordered_p99_ms"]);
+    }
+    // The rows judge medians, which would hide an upset in one round.
+    table.add("state transfers and exclusions in all rounds", MostPlus(0.0), 0.0, upsets);
     Ok(())
 }

@@ -16,14 +16,14 @@ use crate::runs::crash::{self, Loss};
 use crate::runs::failover::{self, Comparison, plot::duration};
 use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
 use crate::runs::production::client::DATA_BYTES;
-use crate::runs::production::{self, jetstream, replica, standby, timeline};
+use crate::runs::production::{self, jetstream, overload, replica, standby, timeline};
 use crate::runs::redis::{Asked, Redis};
-use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery, together};
+use crate::runs::{calls, case2, clock, crossing, networks, recovery, together};
 use crate::support::Failure;
 use crate::support::cluster::{self};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::Metrics;
+use crate::support::metrics::{self, Metrics};
 
 type Text = Result<String, Failure>;
 
@@ -307,7 +307,7 @@ fn crashes(run: &Run<'_>) -> Text {
 }
 
 fn records(run: &Run<'_>) -> String {
-    whole(crate::support::metrics::count(run.args.records))
+    whole(metrics::count(run.args.records))
 }
 
 fn latency(run: &Run<'_>) -> Text {
@@ -316,21 +316,30 @@ fn latency(run: &Run<'_>) -> Text {
 }
 
 fn overload(run: &Run<'_>) -> Text {
-    let capacity = overload::capacity(run.args)?;
-    let all = run.interleaved([(0.8, "on"), (3.0, "on"), (10.0, "on"), (10.0, "off")], |(times, control)| {
-        overload::sustained(capacity * times, control == "on", run.stretch)
-    })?;
-    let rows = all.map(|((times, control), runs)| {
-        let has_latency = runs.iter().all(|run| run["ordered_per_s"] > 0.0);
-        let p99 = if has_latency { cell(&runs, "ordered_p99_us", 1e3)? } else { "none".to_owned() };
-        let ordered = cell(&runs, "ordered_per_s", 1.0)?;
-        let unanswered = cell(&runs, "unanswered", 1.0)?;
-        Ok(format!("{times} | {control} | {ordered} | {p99} | {unanswered}"))
-    });
-    table(
-        "load as a multiple of capacity | flow control | requests ordered per second | p99 latency, ms | unanswered requests",
-        rows,
-    )
+    let duration = if run.args.quick { run.stretch } else { Span::secs(60) };
+    let mut capacity = 0.0;
+    let mut points = Vec::new();
+    let mut rows = Vec::new();
+    for (is_controlled, control) in [(true, "on"), (false, "off")] {
+        let servers = overload::Servers::start(is_controlled, run.disk)?;
+        if is_controlled {
+            capacity = servers.capacity()?;
+        }
+        for times in [0.5, 1.5, 3.0, 10.0] {
+            let runs = run.repeated(|| servers.offer(capacity * times, duration))?;
+            let median = |name| metrics::spread(&runs, name).median;
+            let ordered_per_s = median("ordered_per_s");
+            points.push(overload::Point { is_controlled, times, ordered_per_s, p99_ms: median("ordered_p99_ms") });
+            let columns = [("ordered_per_s", 1.0), ("ordered_p99_ms", 1.0), ("upsets", 1.0)];
+            rows.push(row(&format!("{times} | {control}"), &runs, &columns));
+        }
+    }
+    fs::write(run.images.join("overload.svg"), overload::plot(&points)?)?;
+    let head = "load as a multiple of capacity | flow control | ordered per second | p99 latency, ms | state transfers \
+                and new epochs";
+    let capacity = rounded(capacity);
+    let image = "![The ordered rate and the p99 latency against the offered load](../images/overload.svg)";
+    Ok(format!("{}\n\nThe capacity was {capacity} transactions per second.\n\n{image}", table(head, rows)?))
 }
 
 fn networks(run: &Run<'_>) -> Text {

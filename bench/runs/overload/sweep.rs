@@ -27,7 +27,7 @@ const CALM: f64 = 0.8;
 /// Time at a load before it is measured.
 const SETTLE: Span = Span::millis(200);
 /// The request timeout. It is shorter than usual, so that a cluster that answers nothing does not delay every point.
-pub(super) const TIMEOUT: Span = Span::secs(2);
+const TIMEOUT: Span = Span::secs(2);
 
 /// A kind of load.
 #[derive(Clone, Copy, Debug)]

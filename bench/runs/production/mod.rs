@@ -5,13 +5,15 @@
 //! turns of half a second, which compares them to a few percent.
 //! **Why sums.** Only some turns have a checkpoint, so a median would leave those out.
 //! **Limits**: one host has all processes, and the three journals share a disk.
-//! **Also here**, for `figures`: calls through a database (`replica`), and the plot of percentiles (`timeline`).
+//! **Also here**, for `figures`: calls through a database (`replica`), the plot of percentiles (`timeline`), and
+//! loads beyond the capacity (`overload`).
 //! The benchmarks `failover`, `long_data`, `standby` and `paths` (through `on_hosts`) have the same servers.
 
 pub(crate) mod client;
 pub(super) mod jetstream;
 pub(crate) mod long_data;
 pub(super) mod on_hosts;
+pub(super) mod overload;
 pub(super) mod replica;
 mod side;
 pub(super) mod site;

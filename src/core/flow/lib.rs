@@ -15,13 +15,13 @@
 //!
 //! **The brake.** A learner cannot copy a ledger that changes faster than it is sent. While the order is ahead of what
 //! the copy allows, the server that sends it states the highest lag, and all servers admit only a few requests at a
-//! time.
+//! time. A server whose buffers are about to overflow does the same (`backlogs`).
 //!
 //! **Source of the idea**: credits based on measured queueing delay (Cho et al., "Overload Control for us-scale RPCs
 //! with Breakwater", OSDI 2020); the minimum delay of an interval distinguishes a standing queue from a burst (CoDel,
 //! RFC 8289).
 //!
-//! **Files**: [`window`], [`shares`] and `cost`, as above; `tests` runs them against a simulated cluster.
+//! **Files**: [`window`], [`shares`], `cost` and `backlogs`, as above; `tests` runs them against a simulated cluster.
 //!
 //! **Invariants**: a request that nobody else waits behind is always admitted; a principal below its share is never
 //! refused for the sake of another. **Limits**: [`shares::PRINCIPALS`] principals with a share of their own.
@@ -32,16 +32,20 @@
 extern crate alloc;
 
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use ordain_types::{LocalTime, Principal, Span};
 use ordain_wire::Notice;
 
+mod backlogs;
 mod cost;
 pub mod shares;
 pub mod window;
 
+pub use backlogs::Work;
 pub use cost::Cost;
 
+use self::backlogs::Backlogs;
 use self::shares::{Asker, Share, Shares};
 use self::window::{ServerLag, Window};
 
@@ -108,8 +112,9 @@ pub struct Control {
     repeated_answers_cost: u32,
     /// What the entries delivered since the last [`Control::record_cost`] cost beyond as many ordinary requests.
     delivered_extra: usize,
-    /// Until when this server asks for the brake.
-    brakes_until: Option<LocalTime>,
+    /// From when until when this server asks for the brake, for the sake of a peer.
+    brakes: Option<Range<LocalTime>>,
+    backlogs: Backlogs,
     /// The limit that any server's brake puts on the window.
     cap: u32,
 }
@@ -127,7 +132,8 @@ impl Control {
             in_flight: 0,
             repeated_answers_cost: 0,
             delivered_extra: 0,
-            brakes_until: None,
+            brakes: None,
+            backlogs: Backlogs::default(),
             cap: u32::MAX,
         }
     }
@@ -327,15 +333,34 @@ impl Control {
         self.window.record_cost(busy, count.saturating_add(extra));
     }
 
+    /// Records what percentage of its buffer the backlog of this work fills.
+    pub fn set_backlog(&mut self, work: Work, percent: usize) {
+        self.backlogs.set(work, if self.is_on { percent as u64 } else { 0 });
+    }
+
+    /// Records how far the slowest live peer trails the order, in the time that this server took to write what it
+    /// lacks.
+    pub fn set_slowest_peer_behind(&mut self, behind: Span) {
+        let allowed = self.window.view().target.get() + self.window.pipe().get();
+        self.set_backlog(Work::Replication, backlogs::percent_of_lag(behind, Span::new(allowed)));
+    }
+
+    /// Whether [`Control::turn`] would update the window now.
+    #[inline]
+    #[must_use]
+    pub fn is_due(&self, now: LocalTime) -> bool {
+        self.window.is_due(now)
+    }
+
     /// At the end of a turn, updates the window and the shares if that is due. `bound` is the failure timeout D. `lags`
     /// are the lags of the live servers, by server index, as `Control::advertised_lag` encodes them.
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
-            if self.brakes_until.is_some_and(|until| until <= now) {
-                self.brakes_until = None;
+            if self.brakes.as_ref().is_some_and(|brakes| brakes.end <= now) {
+                self.brakes = None;
             }
-            let mut is_braked = self.is_braking();
+            let mut is_braked = false;
             let mut slowest_peer = ServerLag::default();
             for (server, stated) in lags {
                 let lag = Span::new(u64::from(stated) * window::UNIT);
@@ -346,8 +371,10 @@ impl Control {
                     slowest_peer = ServerLag { server, lag };
                 }
             }
-            self.window.update(now, bound, slowest_peer);
-            self.cap = if is_braked { BRAKED_WINDOW } else { u32::MAX };
+            let target = self.window.view().target;
+            self.window.update(now, bound, self.backlogs.lag(target), slowest_peer);
+            self.backlogs.update(now, self.window.pipe());
+            self.cap = if is_braked || self.is_braking() { BRAKED_WINDOW } else { u32::MAX };
             self.shares.update(now);
             self.repeated_answers_cost = 0;
         }
@@ -355,18 +382,32 @@ impl Control {
 
     /// Asks all servers to admit very little for a moment.
     pub fn brake(&mut self, now: LocalTime) {
-        self.brakes_until = self.is_on.then(|| now.plus(BRAKE_HOLDS));
+        let since = self.brakes.as_ref().map_or(now, |brakes| brakes.start);
+        self.brakes = self.is_on.then(|| since..now.plus(BRAKE_HOLDS));
+    }
+
+    /// Passes on the brake of a process that is no member, if it has stated one. Only members' lags are heeded.
+    pub fn relay_brake(&mut self, now: LocalTime, stated: u16) {
+        if stated == BRAKE {
+            self.brake(now);
+        }
+    }
+
+    /// Whether this server has asked for the brake so long ago that all requests admitted before it have been ordered.
+    #[must_use]
+    pub fn has_slowed_down(&self, now: LocalTime) -> bool {
+        self.brakes.as_ref().is_none_or(|brakes| now.since(brakes.start) >= self.window.drain_time())
     }
 
     /// Stops asking for the brake.
     pub const fn release_brake(&mut self) {
-        self.brakes_until = None;
+        self.brakes = None;
     }
 
     /// Whether this server asks for the brake.
     #[must_use]
-    pub const fn is_braking(&self) -> bool {
-        self.brakes_until.is_some()
+    pub fn is_braking(&self) -> bool {
+        self.brakes.is_some() || self.backlogs.is_braking()
     }
 
     /// This server's own lag, as headers state it.

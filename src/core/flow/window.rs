@@ -13,6 +13,12 @@
 //! a small fraction of that, so a noisy host does not starve its clients. Without overload the window is half the
 //! maximum, because the other servers' clients share the same queue.
 //!
+//! **Why saturation lowers the bounds.** That cost covers only the processor's time for delivery. A disk, a network or
+//! a shared core may allow a small fraction of the rate that it suggests, and then even the minimum is a long queue,
+//! which overflows the peers' sockets. So once a full window has caused a lag above the target, the bounds follow the
+//! rate that is really being admitted, until the window has had room for [`DRAINED`]. A stall that leaves room in the
+//! window changes nothing.
+//!
 //! **A silent server is not overload.** The others wait D for it, and new requests wait with them. So without overload
 //! the window also covers the requests that arrive in twice that time, and entries delayed in this way are not
 //! measured.
@@ -40,6 +46,10 @@ const SIZE_MIN: u32 = 4;
 const BURST: u32 = 64;
 /// The ratio of the maximum window to the minimum window.
 const RANGE: u32 = 8;
+/// In saturation, the maximum window is a queue of this many targets, but no less than [`SATURATED_MAX_MIN`].
+const SATURATED_TARGETS: u64 = 3;
+/// A lag that has another cause than the load would otherwise shrink the window and the rate to nothing.
+const SATURATED_MAX_MIN: u32 = 2_048;
 /// The initial estimate of an entry's cost, in ns. It is high, so that a server is not flooded before it has measured.
 const INITIAL_COST: u64 = 20_000;
 /// The light-load baseline is the smallest interval mean within the last one to two periods of this length.
@@ -135,6 +145,10 @@ pub struct Window {
     cost: u64,
     /// Admissions per interval while the window was not limiting. Each counts as [`FIXED_POINT_ONE`].
     rate: u64,
+    /// The same, whether or not it was limiting.
+    served_rate: u64,
+    /// While the cluster is saturated: when the window last limited admissions.
+    saturated_at: Option<LocalTime>,
     /// Entries from before this time were delayed by an epoch change.
     excused_until: LocalTime,
     /// D.
@@ -175,6 +189,8 @@ impl Window {
             governing: ServerLag { server: me, lag: Span::default() },
             cost: INITIAL_COST,
             rate: 0,
+            served_rate: 0,
+            saturated_at: None,
             excused_until: LocalTime::default(),
             bound: Span::default(),
             pipe_ns: 0,
@@ -203,6 +219,16 @@ impl Window {
         self.lag
     }
 
+    /// The age that distance alone can give an entry.
+    pub(super) const fn pipe(&self) -> Span {
+        Span::new(self.pipe_ns)
+    }
+
+    /// How long it takes until all servers have heard of a brake, and have ordered what they had in flight.
+    pub(super) const fn drain_time(&self) -> Span {
+        Span::new(2 * (INTERVAL.get() + self.pipe_ns + self.target.get()))
+    }
+
     /// Derives the *pipe* from the round trip of ordering. The pipe is the allowance for network delay: so much of an
     /// entry's time in flight does not count as queueing.
     pub(super) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
@@ -219,10 +245,22 @@ impl Window {
         }
     }
 
-    /// What this server can deliver within the pipe and the target if it does nothing else.
+    /// What this server can deliver within the pipe and the target if it does nothing else, or less in saturation.
     fn size_max(&self) -> u32 {
         let size_max = u32::try_from((self.target.get() + self.pipe_ns) / self.cost.max(1)).unwrap_or(u32::MAX);
-        size_max.max(BURST).min(self.limit)
+        size_max.max(BURST).min(self.limit).min(self.saturated_max().unwrap_or(u32::MAX))
+    }
+
+    fn saturated_max(&self) -> Option<u32> {
+        self.saturated_at?;
+        let longest = 2 * self.delay_without_queue().min(AGE_MAX) + SATURATED_TARGETS * self.target.get();
+        let size = self.served_rate.saturating_mul(longest) / INTERVAL.get() / FIXED_POINT_ONE;
+        Some(u32::try_from(size).unwrap_or(u32::MAX).max(SATURATED_MAX_MIN))
+    }
+
+    /// The least delay of two periods, but no less than distance explains.
+    fn delay_without_queue(&self) -> u64 {
+        self.baseline.min(self.baseline_before).max(self.pipe_ns)
     }
 
     /// The resting size: the window when there is no overload.
@@ -231,7 +269,8 @@ impl Window {
         let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe_ns);
         // So many requests arrive at the usual rate in twice the wait for a silent server.
         let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / FIXED_POINT_ONE;
-        u32::try_from(held_up).unwrap_or(u32::MAX).max(self.size_max() / 2).clamp(1, self.limit)
+        let held_up = u32::try_from(held_up).unwrap_or(u32::MAX).min(self.saturated_max().unwrap_or(u32::MAX));
+        held_up.max(self.size_max() / 2).clamp(1, self.limit)
     }
 
     fn size_min(&self) -> u32 {
@@ -288,8 +327,8 @@ impl Window {
 
     /// Adjusts the window from the measurements since the last update.
     /// `bound` is the failure timeout D. The *resting size* is the window's size without overload, and the *pipe* is
-    /// the allowance for network delay.
-    pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, slowest_peer: ServerLag) {
+    /// the allowance for network delay. This server's own lag counts as at least `least_lag`.
+    pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, least_lag: Span, slowest_peer: ServerLag) {
         let intervals = now.since(self.updated_at).get() / INTERVAL.get();
         self.updated_at = now;
         let was_nearly_full = self.peak_in_flight >= self.size - self.size / 8;
@@ -297,6 +336,7 @@ impl Window {
         self.set_target(bound);
         self.bound = bound.unwrap_or_default();
         self.measure(now, was_limiting);
+        self.lag = self.lag.max(least_lag);
         let earlier_lag = self.governing.lag;
         self.governing =
             if slowest_peer.lag > self.lag { slowest_peer } else { ServerLag { server: self.me, lag: self.lag } };
@@ -309,6 +349,15 @@ impl Window {
         } else {
             Load::Light
         };
+        // The rates are moving averages of the admissions in an interval.
+        let admitted = u64::from(self.admitted) * FIXED_POINT_ONE / intervals.max(1);
+        // A full window admits in waves that are a pipe apart, so this one covers several pipes.
+        let weight = 32 + 4 * self.pipe_ns / INTERVAL.get();
+        self.served_rate = (self.served_rate * (weight - 1) + admitted) / weight;
+        self.saturated_at = self.saturated_at.filter(|at| now.since(*at) < DRAINED);
+        if was_limiting && (load == Load::Overloaded || self.saturated_at.is_some()) {
+            self.saturated_at = Some(now);
+        }
         let resting_size = self.resting_size();
         let size_min = self.size_min();
         let size_max = self.size_max().max(resting_size);
@@ -318,8 +367,7 @@ impl Window {
             self.limited_at = Some(now);
         }
         if load == Load::Light {
-            // Only then do the admissions show what clients ask for. The rate is their moving average an interval.
-            let admitted = u64::from(self.admitted) * FIXED_POINT_ONE / intervals.max(1);
+            // Only then do the admissions show what clients ask for.
             self.rate = (self.rate * 31 + admitted) / 32;
         }
         // Soon after an overload, the resting size would only fill the queue again.
@@ -397,11 +445,9 @@ impl Window {
         if let Some(mean) = mean {
             self.baseline = self.baseline.min(mean);
         }
-        // The baseline is the delay without a queue: the least of two periods, but no less than distance explains.
-        let baseline = self.baseline.min(self.baseline_before).max(self.pipe_ns);
         // Only a delay that shows in two intervals is a standing queue.
         let standing = mean.zip(self.previous_mean).map_or(0, |(mean, before)| mean.min(before));
-        self.lag = Span::new(standing.saturating_sub(baseline));
+        self.lag = Span::new(standing.saturating_sub(self.delay_without_queue()));
         self.previous_mean = mean;
     }
 

@@ -273,6 +273,10 @@
 //! | S369 | two subscribers share a cursor, and keep in step at different servers | R-SOLE | `scenarios` |
 //! | S370 | a subscriber has predecessors, and a rival that comes and goes | R-SOLE | `scenarios` |
 //! | S371 | a participant is registered after its first transactions have left memory | R-FROM-CURSOR | `scenarios` |
+//! | S372 | under overload, one server has a slower processor than the majority | R-KEEP-UP | `timed` |
+//! | S373 | under overload, one server has a slower disk than the majority | R-KEEP-UP | `timed` |
+//! | S374 | one server's disk stays far too slow for the load | R-KEEP-UP | `timed` |
+//! | S375 | a server needs a state transfer under overload | R-KEEP-UP | `timed` |
 
 use std::fmt;
 

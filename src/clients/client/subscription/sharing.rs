@@ -3,8 +3,8 @@
 //! Two such subscribers either apply each transaction twice, or let the servers delete what the slower one still needs.
 //! There are two signs:
 //! - The cursor moves past all that this subscription has acknowledged. That shows a rival which has come and gone.
-//! - A server says again and again that somebody else has renewed a *claim* on the cursor since this subscription did. That shows
-//!   a rival which keeps in step. Claims go to every server, because the two may read from different ones.
+//! - A server says again and again that somebody else has renewed a *claim* on the cursor since this subscription did.
+//!   That shows   a rival which keeps in step. Claims go to every server, because the two may read from different ones.
 
 use ordain_types::{LocalTime, ParticipantSeq, SERVERS_MAX, ServerId, ServerSet, Span};
 

@@ -105,6 +105,11 @@ impl FrameRing {
         Some(used / count)
     }
 
+    /// About how many frames like the present ones the ring holds.
+    pub(crate) fn capacity_in_frames(&self) -> u64 {
+        (self.size() / self.mean_len().unwrap_or(0).max(FRAME_BYTES_MIN)).max(1) as u64
+    }
+
     /// The bytes that the frames from `number` on take; `None` if `number` is not held.
     #[inline]
     pub(super) fn used_from(&self, number: FrameNo) -> Option<usize> {

@@ -672,6 +672,31 @@ impl Stream {
         self.len() >= self.repair.known()
     }
 
+    /// When the last frame was accepted, if that frame is still held.
+    pub(crate) fn grew_at(&self) -> Option<LocalTime> {
+        self.store.held(self.len()).map(|frame| frame.accepted)
+    }
+
+    /// Over how long the delivered frames after `held` were accepted, if they are still held and have at least
+    /// `bytes_min`.
+    pub(crate) fn delivered_beyond(&self, held: FrameNo, bytes_min: usize) -> Option<Span> {
+        let delivered = FrameNo::new(self.head_frame().get() - 1);
+        let bytes = self.store.used_from(held.next())?.saturating_sub(self.store.used_from(delivered)?);
+        let span = self.store.held(delivered)?.accepted.since(self.store.held(held.next())?.accepted);
+        (bytes >= bytes_min).then_some(span)
+    }
+
+    /// What percentage of a ring like this one the missing frames fill. At 100, their writer has begun to drop them.
+    pub(crate) fn percent_missing(&self) -> usize {
+        let missing = self.repair.known().get().saturating_sub(self.len().get());
+        usize::try_from(missing.saturating_mul(100) / self.store.capacity_in_frames()).unwrap_or(usize::MAX)
+    }
+
+    /// What percentage of the ring the frames fill that the journal has had no room for.
+    pub(crate) fn percent_unjournaled(&self) -> usize {
+        self.store.used_from(self.journaled.next()).unwrap_or(0) * 100 / self.store.size()
+    }
+
     /// The first gap: from the first missing frame to the first buffered one, at most 64 frames.
     #[must_use]
     pub fn missing(&self) -> Option<(FrameNo, FrameNo)> {

@@ -10,7 +10,7 @@
 //! travels.
 //! **Limits**: a burst is [`PULLS`] PULLs or about [`DATAGRAMS`] datagrams of frames, one every [`PACE`].
 //! **Not here**: whom to ask (`nack`).
-use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::Few;
 use ordain_wire::peer::PULL_MAX;
 
@@ -60,6 +60,8 @@ struct Sweep {
     due: Option<LocalTime>,
     /// One round trip after it began. It cannot time out before, however fast earlier replies seemed.
     earliest_reply: LocalTime,
+    /// The send time in the header of its latest burst, which the target echoes once it has read that.
+    sent: Timestamp,
 }
 
 /// The missing frames of one stream, and the PULL in flight for them.
@@ -195,6 +197,21 @@ impl SelectiveRepeat {
         }
     }
 
+    /// Records the send time in the header of the burst that has just gone out.
+    pub(crate) const fn on_burst_sent(&mut self, sent: Timestamp) {
+        self.sweep.sent = sent;
+    }
+
+    /// The server whose reply is awaited, and the send time of the latest burst.
+    pub(crate) fn awaited(&self) -> Option<(ServerId, Timestamp)> {
+        matches!(self.phase, Phase::Pulling { .. }).then_some((self.sweep.target, self.sweep.sent))
+    }
+
+    /// The reply may still be queued, so the sweep does not time out before `earliest`.
+    pub(crate) fn wait_for_reply(&mut self, earliest: LocalTime) {
+        self.sweep.earliest_reply = self.sweep.earliest_reply.max(earliest);
+    }
+
     fn pull_at(&mut self, due: LocalTime) {
         self.phase = Phase::Reordering { due };
     }
@@ -225,7 +242,8 @@ impl SelectiveRepeat {
         };
         let stream_end = received.fin.map_or(u64::MAX, FrameNo::get);
         let last = (len + frames_wanted.min(window)).min(stream_end);
-        self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply: now.plus(round_trip) };
+        let earliest_reply = now.plus(round_trip);
+        self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply, ..self.sweep };
         let burst = self.sweep.burst(received, now);
         self.on_pull_sent(burst.as_slice().last().map_or(received.len, |(_, to)| *to), now, retransmit_timeout);
         burst

@@ -14,6 +14,8 @@ use crate::peer::{Peer, SmoothedDelay};
 pub(crate) const ETA_MIN: Span = Span::micros(100);
 /// The minimum timeout of a PULL or an ASK.
 const RETRY_MIN: Span = Span::micros(200);
+/// The longest pause between a peer's datagrams while a server works through a queue of them.
+pub(crate) const QUEUE_PAUSE_MAX: Span = Span::millis(1);
 const PULL_TIMEOUT_MAX: Span = Span::secs(1);
 
 /// The measured retransmission timeout for one peer: the p99 of its recent acknowledgements plus `ack_delay`. With too

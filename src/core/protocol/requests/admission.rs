@@ -541,14 +541,6 @@ impl<W: Copy> Replica<W> {
         out.refuse(waiter, &self.pointing_to_archive(refused, why));
     }
 
-    /// Passes the lags of live members that are not set aside to flow control, at the end of a turn.
-    pub(crate) fn poll_flow_control(&mut self, now: Now) {
-        let live = self.quorum.peers() - self.state.failure_detector.silent() - self.aside();
-        let lags = live.into_iter().map(|peer| (peer.byte(), self.state.peers[peer.index()].status.lag));
-        let bound = self.bound();
-        self.flow.turn(now.local, bound, lags);
-    }
-
     /// This server's flow control, for recording measurements and reading its state.
     pub fn flow(&mut self) -> &mut ordain_flow::Control {
         &mut self.flow

@@ -14,7 +14,7 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use core::ops::Range;
 
-use ordain_types::{LocalTime, SERVERS_MAX, Span, Timestamp};
+use ordain_types::{LocalTime, Span, Timestamp};
 use ordain_wire::bulk::pad;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
@@ -34,8 +34,6 @@ use crate::log::{StreamRows, Streams};
 const RANGES_MAX: usize = 1024;
 /// A transfer is abandoned if its receiver requests no more for this long.
 const IDLE_TIMEOUT: Span = Span::millis(1_000);
-/// A server that needs another snapshot within this time has probably failed with the last one.
-const RETRY_WITHIN: Span = Span::secs(5);
 
 /// What a request leaves for the caller to do.
 #[derive(Clone, Copy, Debug)]
@@ -49,16 +47,6 @@ pub(crate) enum NextStep {
     Gone,
     /// The range is not valid.
     Refused,
-}
-
-/// What a transfer asks of flow control.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Brake {
-    /// The order has outrun the transfer.
-    Apply,
-    Release,
-    /// This transfer never slows clients down.
-    Leave,
 }
 
 /// The rows of one SNAP, which wait in the sender's buffer.
@@ -85,8 +73,8 @@ struct Transfer {
     /// The furthest position requested.
     furthest: u64,
     requested_at: LocalTime,
-    /// The last snapshot for this server has probably failed.
-    is_retry: bool,
+    /// The brake was applied before it began.
+    was_busy: bool,
 }
 
 impl Transfer {
@@ -148,8 +136,6 @@ pub(crate) struct SnapshotSender {
     transfer: Option<Transfer>,
     /// The requested ranges that are still to be sent.
     ranges: VecDeque<SnapRange>,
-    /// By server: when a transfer to it last made progress.
-    progress_at: [Option<LocalTime>; SERVERS_MAX],
     buffer: Box<[u8]>,
 }
 
@@ -158,7 +144,6 @@ impl SnapshotSender {
         Self {
             transfer: None,
             ranges: VecDeque::with_capacity(RANGES_MAX),
-            progress_at: [None; SERVERS_MAX],
             buffer: vec![0; settings.body_max].into_boxed_slice(),
         }
     }
@@ -235,13 +220,12 @@ impl SnapshotSender {
             return NextStep::Nothing;
         }
         transfer.furthest = range.from;
-        self.progress_at[from.server.index()] = Some(now);
         NextStep::Progress
     }
 
     /// Takes a snapshot of this moment. It replaces any other.
     pub(crate) fn begin(&mut self, now: LocalTime, to: Sender, credit: u32, source: Source<'_>) {
-        let Source { configuration, hlc, streams, ledger } = source;
+        let Source { configuration, hlc, streams, ledger, was_busy } = source;
 
         self.ranges.clear();
         self.transfer = Some(Transfer {
@@ -255,7 +239,7 @@ impl SnapshotSender {
             credit: usize::try_from(credit).unwrap_or(0),
             furthest: 0,
             requested_at: now,
-            is_retry: self.progress_at[to.server.index()].is_some_and(|at| now.since(at) < RETRY_WITHIN),
+            was_busy,
         });
     }
 
@@ -273,12 +257,18 @@ impl SnapshotSender {
     }
 
     /// Whether clients must slow down for the transfer to succeed.
-    pub(crate) fn brake(&self, ledger: &Ledger, streams: &Streams) -> Brake {
-        let Some(transfer) = self.transfer.as_ref().filter(|transfer| transfer.is_retry) else { return Brake::Leave };
-        let retained = ledger.limits().retain_entries as u64;
-        let is_outrun = has_too_many_records(ledger, &transfer.snapshot, retained, transfer.furthest)
-            || has_too_many_frames(streams, transfer.streams.as_slice(), transfer.furthest, transfer.end());
-        if is_outrun { Brake::Apply } else { Brake::Release }
+    pub(crate) fn needs_brake(&self, ledger: &Ledger, streams: &Streams) -> bool {
+        let Some(transfer) = &self.transfer else { return false };
+        let Transfer { snapshot, furthest, was_busy, streams: rows, .. } = transfer;
+        // Parts or data may fill the ledger long before `retain_entries` does. But one that has dropped nothing yet has
+        // more room than records.
+        let records = snapshot.records_before(u64::MAX);
+        let retained = if ledger.retained_from().get() > 1 { records } else { ledger.limits().retain_entries as u64 };
+        // A busy order gives the transfer a head start, which covers the requests in flight at each later brake.
+        let lacks_head_start = *was_busy && snapshot.records_before(*furthest) < records / 4;
+        lacks_head_start
+            || has_too_many_records(ledger, snapshot, retained, *furthest)
+            || has_too_many_frames(streams, rows.as_slice(), *furthest, transfer.end())
     }
 
     /// When the transfer is abandoned, unless the receiver requests more.
@@ -325,4 +315,6 @@ pub(crate) struct Source<'a> {
     pub(crate) hlc: Timestamp,
     pub(crate) streams: &'a Streams,
     pub(crate) ledger: &'a mut Ledger,
+    /// Whether the brake is on.
+    pub(crate) was_busy: bool,
 }

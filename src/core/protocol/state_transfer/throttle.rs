@@ -4,13 +4,26 @@
 //! snapshot outgrow the stores. So the order has an allowance of both, which grows with the transfer's progress. Flow
 //! control brakes while the order is past it, and no longer. Clients thus keep the rate at which the transfer just
 //! succeeds.
-//! **Limits**: only a transfer that follows a failed one brakes, so a merely slow receiver costs clients nothing.
+//! **Why a busy order brakes first.** The brake cannot recall the requests in flight, and under heavy load those alone
+//! would use up the first allowance.
 //! **Not here**: what the brake does (`flow`).
+use ordain_types::{OrderNo, Span};
 use ordain_wire::snapshot::StreamRow;
 
 use crate::ledger::{Ledger, Snapshot};
 use crate::log::Streams;
-use crate::log::frame_ring::FRAME_BYTES_MIN;
+
+/// The order is busy if it takes less than this to replace a sixteenth of the ledger's records.
+const BUSY_WITHIN: Span = Span::millis(50);
+
+/// Whether the order advances so fast that it would overtake a snapshot before the brake could act.
+pub(crate) fn is_busy(ledger: &Ledger) -> bool {
+    let last = ledger.last_order().get();
+    let first = ledger.retained_from().get();
+    // A ledger that has dropped nothing yet still has room.
+    let recent = ledger.record(OrderNo::new(last - last.saturating_sub(first) / 16)).filter(|_| first > 1);
+    recent.is_some_and(|record| ledger.time().since(record.ts()) < BUSY_WITHIN)
+}
 
 /// Whether the order has outrun a snapshot that is sent up to position `sent`, and may soon push out its records.
 /// Records are kept for an eighth past retention, and each that is sent makes room for another. Allows half of both.
@@ -25,7 +38,7 @@ pub(super) fn has_too_many_frames(streams: &Streams, in_snapshot: &[StreamRow], 
     in_snapshot.iter().any(|at_snapshot| {
         let Some(row) = streams.row_of(at_snapshot.stream) else { return false };
         let store = &streams[row].store;
-        let capacity = (store.size() / store.mean_len().unwrap_or(0).max(FRAME_BYTES_MIN)) as u64;
+        let capacity = store.capacity_in_frames();
         let allowed = capacity / 8 + (capacity / 2).saturating_mul(sent) / end;
         store.len().get().saturating_sub(at_snapshot.next.get()) > allowed
     })

@@ -14,6 +14,7 @@ mod failover;
 mod idle;
 mod lagging;
 mod long_data;
+mod overload;
 mod pace;
 mod rejoin;
 mod retransmit;

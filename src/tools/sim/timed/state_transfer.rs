@@ -95,8 +95,8 @@ fn a_rejoin_ends_at_any_distance() {
     }
 }
 
-/// The logs hold far fewer frames than are written during a state transfer over a slow link. The first one fails, and
-/// clients are then slowed down for a part of the time.
+/// The logs hold far fewer frames than are written during a state transfer over a slow link. So clients are slowed down
+/// for a part of the time.
 #[test]
 fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
     let mut timed = after_crash(5 * MS, |sim| {

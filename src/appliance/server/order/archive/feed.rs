@@ -131,6 +131,14 @@ impl Feed {
         first > 1 && self.next < first.midpoint(last) && self.free.is_empty()
     }
 
+    /// What percentage of retention waits for a free batch. At 100, the archive gets a hole.
+    pub(super) fn percent_waiting(&self, ledger: &Ledger) -> usize {
+        if !self.free.is_empty() || self.next == PAUSED {
+            return 0;
+        }
+        ledger.eighths_after(OrderNo::new(self.next - 1)) * 100 / 8
+    }
+
     #[inline]
     pub(crate) fn on_run(&mut self, ledger: &Ledger) {
         if self.next <= ledger.last_order().get() {

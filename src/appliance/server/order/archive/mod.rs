@@ -41,6 +41,7 @@ use ordain_archive::rules::gone::seen_by_readable;
 use ordain_archive::rules::reports::{Heard, Reports};
 use ordain_archive::rules::stall::{Pace, SYNC_AT_EIGHTHS, Stall, who_waits_for_majority};
 use ordain_archive::{Exchange, Job, Link, Status, View, buffer_len};
+use ordain_flow::Work;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
 use ordain_protocol::replica::{Now, Sender};
@@ -389,6 +390,10 @@ impl Archive {
         self.polled_entries = replica.ledger().delivered();
         let own_report = self.note_reports(replica, out, now.local);
         self.pace_senders(replica, now.local);
+        // R-KEEP-UP: slower senders help only an archive that works.
+        let feed = out.feed.as_ref().filter(|_| self.archive_health(out, now.local) == Health::Working);
+        let waiting = feed.map_or(0, |feed| feed.percent_waiting(replica.ledger()));
+        replica.flow().set_backlog(Work::Archive, waiting);
         self.update_access(replica, out, cache, now.local);
 
         let slack = replica.timer_slack(now.local);

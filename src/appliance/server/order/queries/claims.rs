@@ -1,7 +1,7 @@
 //! Remembers which subscribers claim each cursor here, so that two which share one are told (R-SOLE).
 //!
-//! **Why only renewals count.** The network may deliver a claim seconds after its process has ended, and more than once.
-//! A claim with a higher number than its sender's last is no such copy.
+//! **Why only renewals count.** The network may deliver a claim seconds after its process has ended, and more than
+//! once. A claim with a higher number than its sender's last is no such copy.
 //! **Why two for each cursor.** That is enough to tell two of any number of rivals. The subscribers repeat their claims
 //! and judge the replies, so nothing here has to survive a restart.
 use ordain_protocol::ledger::{CURSOR_SLOTS, Ledger};

@@ -63,7 +63,7 @@ impl<W: Copy> Replica<W> {
         let mut next = LocalTime::NEVER;
         for row in 0..self.streams.live().len() {
             let Some(due) = self.pull_due(row) else { continue };
-            if due <= now.local {
+            if due <= now.local && !self.waits_for_queued_reply(now, row) {
                 self.pull(now, row, out);
                 if self.state.configuration.is_none() {
                     // A learner without a ledger has started over.
@@ -85,6 +85,21 @@ impl<W: Copy> Replica<W> {
         let later = self.state.failure_detector.bursts.timeout_begins(due);
         let waits = later > due && !self.is_changing() && stream.may_be_queued();
         Some(if waits { later } else { due })
+    }
+
+    /// R-KEEP-UP: puts off the timeout of a PULL while datagrams keep arriving that its target sent before reading it.
+    /// The reply is then still in this server's socket, and a repeat would only lengthen that queue with duplicates.
+    /// Returns whether nothing is due any more.
+    #[inline(never)]
+    fn waits_for_queued_reply(&mut self, now: Now, row: usize) -> bool {
+        let (repair, _) = self.streams[row].repair_mut();
+        let Some((target, sent)) = repair.awaited() else { return false };
+        let peer = self.state.peers.get(target.index()).filter(|peer| peer.echoed < sent);
+        let Some((heard, echoed_at)) = peer.and_then(|peer| peer.heard.zip(peer.echoed_at)) else { return false };
+        // An echo that stands still may also mean that the target no longer hears this server.
+        let echo_expected_by = echoed_at.plus(self.settings.beat).plus(timeout::QUEUE_PAUSE_MAX);
+        repair.wait_for_reply(heard.plus(timeout::QUEUE_PAUSE_MAX).min(echo_expected_by));
+        self.pull_due(row).is_none_or(|due| due > now.local)
     }
 
     /// Caps the backoff of a stream's PULLs, so that one slow reply does not delay the next repair for long.
@@ -114,7 +129,7 @@ impl<W: Copy> Replica<W> {
         let stream = self.streams[row].id;
         let (repair, received) = self.streams[row].repair_mut();
         if let Some((target, burst)) = repair.continue_sweep(&received, now.local) {
-            self.send_pulls(now, stream, target, &burst, out);
+            self.send_pulls(now, row, target, &burst, out);
             return;
         }
         self.begin_pull_sweep(now, row, stream, frame, out);
@@ -132,7 +147,7 @@ impl<W: Copy> Replica<W> {
         let round_trip = self.round_trip(target).unwrap_or_default();
         let (repair, received) = self.streams[row].repair_mut();
         let burst = repair.begin_sweep(&received, target, now.local, retransmit_timeout, round_trip);
-        self.send_pulls(now, stream, target, &burst, out);
+        self.send_pulls(now, row, target, &burst, out);
         // A later epoch, which is not installed here yet, may have closed the stream before this frame. Then the frame
         // is worth a snapshot only if a known configuration requires it.
         let has_later_epoch = self.is_behind();
@@ -151,8 +166,10 @@ impl<W: Copy> Replica<W> {
         if is_awaited { self.snapshot_sources(now) } else { self.quorum.all() }
     }
 
-    fn send_pulls(&mut self, now: Now, stream: StreamId, target: ServerId, burst: &Burst, out: &mut impl Outbox<W>) {
+    fn send_pulls(&mut self, now: Now, row: usize, target: ServerId, burst: &Burst, out: &mut impl Outbox<W>) {
         let header = self.header(now);
+        let stream = self.streams[row].id;
+        self.streams[row].repair_mut().0.on_burst_sent(header.sent);
         self.counters.pulls_sent += burst.len() as u64;
         self.send_message(To::One(target), out, |body| {
             header.put(body)?;

@@ -5,7 +5,8 @@ use ordain_wire::peer::{Snap, SnapRange, SnapRequest};
 
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::replica::Replica;
-use crate::state_transfer::sender::{Brake, NextStep, Source};
+use crate::state_transfer::sender::{NextStep, Source};
+use crate::state_transfer::throttle::is_busy;
 
 /// Maximum number of snapshot datagrams per turn.
 const DATAGRAMS_MAX: usize = 8;
@@ -27,12 +28,24 @@ impl<W: Copy> Replica<W> {
             NextStep::Begin if self.journal.needs_snapshot() => {}
             // The first request has no position, so that field carries the nonce.
             NextStep::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
+                if is_busy(&self.ledger) && self.slows_down_for(from.server) {
+                    self.flow.brake(now.local);
+                    if !self.flow.has_slowed_down(now.local) {
+                        // The receiver repeats its request.
+                        return;
+                    }
+                }
                 self.state.nonces.revoke(from.server);
                 // A ledger has one snapshot at a time.
                 self.journal.abort_checkpoint();
                 let Some(configuration) = self.state.configuration else { return };
-                let source =
-                    Source { configuration, hlc: self.hlc.last(), streams: &self.streams, ledger: &mut self.ledger };
+                let source = Source {
+                    configuration,
+                    hlc: self.hlc.last(),
+                    streams: &self.streams,
+                    ledger: &mut self.ledger,
+                    was_busy: self.flow.is_braking(),
+                };
                 self.snapshot_sender.begin(now.local, from, request.credit, source);
                 self.counters.snapshots_given += 1;
             }
@@ -69,10 +82,10 @@ impl<W: Copy> Replica<W> {
     fn carry_out_step(&mut self, now: Now, to: ServerId, id: u64, outcome: NextStep, out: &mut impl Outbox<W>) {
         match outcome {
             NextStep::Progress if self.slows_down_for(to) => {
-                match self.snapshot_sender.brake(&self.ledger, &self.streams) {
-                    Brake::Apply => self.flow.brake(now.local),
-                    Brake::Release => self.flow.release_brake(),
-                    Brake::Leave => {}
+                if self.snapshot_sender.needs_brake(&self.ledger, &self.streams) {
+                    self.flow.brake(now.local);
+                } else {
+                    self.flow.release_brake();
                 }
             }
             NextStep::Nothing | NextStep::Progress => {}
