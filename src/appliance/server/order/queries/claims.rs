@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn late_copies_of_the_claims_of_predecessors_contest_nothing() {
-        assert_eq!(contested(&[(1, 5), (2, 1), (1, 5), (2, 2), (3, 9), (2, 3), (1, 4), (2, 4), (3, 9), (2, 5)]), []);
+        let claims = [(1, 5), (2, 1), (1, 5), (2, 2), (3, 9), (2, 3), (1, 4), (2, 4), (3, 9), (2, 5)];
+        assert!(contested(&claims).is_empty());
     }
 
     #[test]
