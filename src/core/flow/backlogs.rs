@@ -21,10 +21,12 @@ const PATIENCE: Span = Span::millis(300);
 const FORGIVES: u64 = 3;
 const PROBATION: Span = Span::secs(10);
 
-/// Work that a server must do for every entry, but that the order does not wait for.
+/// Work that must be done for every entry, but that the order does not wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Getting its frames to the slowest peer, before that peer's socket overflows.
+    /// The slowest peer's delivery, before its socket overflows.
+    Delivery,
+    /// Getting this server's frames to the slowest peer, before its own ring wraps.
     Replication,
     /// Fetching missing frames, which their writers keep only until their rings wrap.
     Repair,
@@ -69,7 +71,7 @@ impl Backlog {
 /// One backlog for each kind of [`Work`].
 #[derive(Debug, Default)]
 pub(super) struct Backlogs {
-    all: [Backlog; 4],
+    all: [Backlog; 5],
     updated_at: LocalTime,
 }
 

@@ -338,11 +338,10 @@ impl Control {
         self.backlogs.set(work, if self.is_on { percent as u64 } else { 0 });
     }
 
-    /// Records how far the slowest live peer trails the order, in the time that this server took to write what it
-    /// lacks.
+    /// Records by how much time the slowest live peer trails the order.
     pub fn set_slowest_peer_behind(&mut self, behind: Span) {
         let allowed = self.window.view().target.get() + self.window.pipe().get();
-        self.set_backlog(Work::Replication, backlogs::percent_of_lag(behind, Span::new(allowed)));
+        self.set_backlog(Work::Delivery, backlogs::percent_of_lag(behind, Span::new(allowed)));
     }
 
     /// Whether [`Control::turn`] would update the window now.

@@ -61,6 +61,8 @@ const DECAY: u64 = 16;
 /// The minimum and maximum retry delay.
 const RETRY_MIN: Span = Span::millis(1);
 const RETRY_MAX: Span = Span::secs(1);
+/// In the retry delay, a peer's lag counts as at most this many targets.
+const RETRY_TARGETS_MAX: u64 = 2;
 
 /// One request in fixed point, so that rates below one per interval can be represented.
 const FIXED_POINT_ONE: u64 = 256;
@@ -459,7 +461,9 @@ impl Window {
         self.recently_admitted = recent(self.recently_admitted, self.admitted);
         self.recently_refused = recent(self.recently_refused, self.refused);
         let rounds = self.recently_refused / self.recently_admitted.max(1) + 1;
-        let wait = self.target.max(self.governing.lag).get().saturating_mul(rounds);
+        // A peer that is far behind does not make this server's requests wait that long.
+        let peer_lag = self.governing.lag.min(Span::new(RETRY_TARGETS_MAX * self.target.get()));
+        let wait = self.target.max(self.lag).max(peer_lag).get().saturating_mul(rounds);
         self.retry_after = Span::new(wait).clamp(RETRY_MIN, RETRY_MAX);
     }
 

@@ -1,7 +1,7 @@
 //! What a server has learnt about each of its peers from their headers.
 use core::ops::Deref;
 
-use ordain_types::{Epoch, Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{Epoch, Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
@@ -94,6 +94,7 @@ impl Peer {
                 wants_open: header.flags.want_open,
                 leaves: header.flags.draining,
                 lag: header.load,
+                ordered: header.ordered,
             };
         }
     }
@@ -121,6 +122,8 @@ pub(crate) struct Status {
     pub(crate) leaves: bool,
     /// Its lag, as encoded by [`ordain_flow::Control::advertised_lag`].
     pub(crate) lag: u16,
+    /// The last order number that it has delivered.
+    pub(crate) ordered: OrderNo,
 }
 
 /// What this server knows of all its peers. As a slice, it has one [`Peer`] for each server's index.

@@ -677,13 +677,10 @@ impl Stream {
         self.store.held(self.len()).map(|frame| frame.accepted)
     }
 
-    /// Over how long the delivered frames after `held` were accepted, if they are still held and have at least
-    /// `bytes_min`.
-    pub(crate) fn delivered_beyond(&self, held: FrameNo, bytes_min: usize) -> Option<Span> {
-        let delivered = FrameNo::new(self.head_frame().get() - 1);
-        let bytes = self.store.used_from(held.next())?.saturating_sub(self.store.used_from(delivered)?);
-        let span = self.store.held(delivered)?.accepted.since(self.store.held(held.next())?.accepted);
-        (bytes >= bytes_min).then_some(span)
+    /// What percentage of the ring the delivered frames after `held` fill; 0 if the first of them is gone already.
+    pub(crate) fn percent_delivered_after(&self, held: FrameNo) -> usize {
+        let bytes_from = |first| self.store.used_from(first).unwrap_or(0);
+        bytes_from(held.min(self.len()).next()).saturating_sub(bytes_from(self.head_frame())) * 100 / self.store.size()
     }
 
     /// What percentage of a ring like this one the missing frames fill. At 100, their writer has begun to drop them.

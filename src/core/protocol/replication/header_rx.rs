@@ -39,7 +39,9 @@ impl<W: Copy> Replica<W> {
             // The sender may be an heir: a restarted process that votes in the name of the member that it replaces.
             self.state.heirs.on_header(now.local, from, credible_echo);
             // R-KEEP-UP: a learner's headers come with its PULLs, and only to the servers that it asks.
-            self.flow.relay_brake(now.local, header.load);
+            if self.is_member() && self.slow_servers.keeps_vote() {
+                self.flow.relay_brake(now.local, header.load);
+            }
             return false;
         }
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
