@@ -16,7 +16,7 @@
 //! **Why saturation lowers the bounds.** That cost covers only the processor's time for delivery. A disk, a network or
 //! a shared core may allow a small fraction of the rate that it suggests, and then even the minimum is a long queue,
 //! which overflows the peers' sockets. So once a full window has caused a lag above the target, the bounds follow the
-//! rate that is really being admitted, until the window has had room for [`DRAINED`]. A stall that leaves room in the
+//! rate that is really being admitted, until the window has had room for a second. A stall that leaves room in the
 //! window changes nothing.
 //!
 //! **A silent server is not overload.** The others wait D for it, and new requests wait with them. So without overload

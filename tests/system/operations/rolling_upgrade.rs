@@ -40,7 +40,9 @@ fn upgrade_under_load(cluster: &mut Cluster, release: Program<'_>, load_flags: &
         wait_all_durable(cluster);
         assert!(cluster.log(id).contains("recovered instance"), "{}", cluster.log(id));
     }
-    let (new_load, new_trace) = start_load(cluster, &ordain, "new.trace", load_flags);
+    // The clients of both builds send to the same participants, so their histories depend on each other.
+    let new_flags = [load_flags, &["--set", "load.test_ids=false"]].concat();
+    let (new_load, new_trace) = start_load(cluster, &ordain, "new.trace", &new_flags);
     new_load.assert_nothing_lost();
     old_load.assert_nothing_lost();
 

@@ -52,7 +52,12 @@ impl Kind {
 
     pub(super) fn write_sample(&self, commit: &'static str, release: Program<'_>, packed: &Path) {
         println!("writing `{}` with release {commit}", self.name);
-        let cluster = Cluster::prepare_by(release(), self.servers, &self.settings.concat()).at(|_| WRITERS_HOST);
+        let cluster = Cluster::prepare_by(release(), self.servers, &self.settings.concat());
+        let as_written = fs::read_to_string(cluster.config()).unwrap();
+        let cluster = cluster.at(|_| WRITERS_HOST);
+        // `at` has also added the settings that this build needs on a real address, which the release would not write.
+        let hosts = format!("host = \"{WRITERS_HOST}\"");
+        fs::write(cluster.config(), as_written.replace("host = \"127.0.0.1\"", &hosts)).unwrap();
         let mut sample = Sample { cluster, commit, expected: BTreeMap::new() };
         (self.write)(&mut sample, release);
         fs::write(sample.file(EXPECTED), serde_json::to_string_pretty(&sample.expected).unwrap()).unwrap();

@@ -11,7 +11,6 @@
 //! | `header_rx`, `acks` | applies peers' headers (R-TAKE); knows what a majority holds |
 //! | `merge`, `delivery`, `blocked` | merges the streams (R-DELIVER); says what the order waits for |
 //! | `delayed_acks` | at light load, acknowledges at once only to a frame's author (R-QUIET) |
-//! | `keep_up` | tells flow control how far this server is behind (R-KEEP-UP) |
 //! | `hlc` | the hybrid logical clock |
 //!
 //! **Copies.** Three servers copy a call's data nine times, not counting the kernel. The server that was asked copies
@@ -29,5 +28,4 @@ pub(crate) mod header_rx;
 mod header_tx;
 pub(crate) mod heartbeat;
 pub mod hlc;
-mod keep_up;
 mod merge;

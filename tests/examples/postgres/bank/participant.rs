@@ -68,7 +68,11 @@ pub(crate) async fn run(settings: Settings) -> Result<()> {
     loop {
         tokio::select! {
             batch = feed.next_batch(1000) => {
-                let batch = batch?;
+                let batch = match batch {
+                    // The database decides which of two processes may go on, and the other ends at its next commit.
+                    Err(ordain::SubscriptionError::SharedCursor(_)) => continue,
+                    batch => batch?,
+                };
                 for tx in batch.iter() {
                     shard.changes.borrow_mut().progress = Progress { bookmark: tx.bookmark(), order: tx.order };
                     let Some(transfer) = Transfer::decode(&tx, &tellers) else {
