@@ -66,7 +66,8 @@ class Gateway:
         return self.request("POST", f"/v1/{route}?participants={to}", data, headers)
 
     def read(self, **fields: object) -> Any:
-        return json.loads(self.request("POST", "/v1/read", json.dumps(fields).encode()))
+        given = {name: value for name, value in fields.items() if value is not None}
+        return json.loads(self.request("POST", "/v1/read", json.dumps(given).encode()))
 
     def read_all(self, participant: int) -> list[Any]:
         batch = self.read(participant=participant, wait_ms=0, after="")
