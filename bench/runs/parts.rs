@@ -34,7 +34,7 @@ pub(crate) const PARTS: &[Part] = &[
     Part {
         name: "admit",
         budget_in: Some("src/core/protocol/requests/admission.rs"),
-        paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/ protocol/replica/wiring/keep_up.rs
+        paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/ protocol/replica/keep_up.rs
                 config/flow_weights.rs config/acl.rs server/ingress/
                 server/key_rotation/usage.rs server/order/runs.rs server/rights/ wire/address_validation.rs
                 wire/connection.rs",

@@ -149,6 +149,7 @@ impl Feeds {
 
     /// Answers a read, which must have been admitted.
     pub(crate) async fn read(&self, read: &Read) -> Result<Batch, Problem> {
+        self.check_sole_reader(read).await?;
         if let Some(acknowledging) = read.for_other_ack() {
             self.serve(&acknowledging).await?;
         }
@@ -191,7 +192,7 @@ impl Feeds {
 
     /// R-SOLE: fails once if the cursor was lately acknowledged beyond where this read begins. A single reader never
     /// goes back behind its own acknowledgement, so that was another's.
-    fn check_sole_reader(&self, read: &Read) -> Result<(), SubscriptionError> {
+    async fn check_sole_reader(&self, read: &Read) -> Result<(), Problem> {
         let Some(after) = read.after.filter(|_| read.ack.is_some()).map(|after| after.position()) else {
             return Ok(());
         };
@@ -201,14 +202,23 @@ impl Feeds {
                 && acknowledged.instance == after.instance
                 && acknowledged.seq > after.seq
         };
-        let mut idle = self.idle.borrow_mut();
-        let count_before = idle.len();
-        idle.retain(|feed| !shows_rival(feed));
-        if idle.len() < count_before { Err(SubscriptionError::SharedCursor(read.cursor)) } else { Ok(()) }
+        if !self.idle.borrow().iter().any(shows_rival) {
+            return Ok(());
+        }
+        // A restore takes the cursor back, and its reader with it. So the servers must confirm where it stands now.
+        // An error of the old subscription concerns a position that this reader has left.
+        let _ = self.confirm_last_ack(read.cursor).await;
+        self.idle.borrow_mut().retain(|feed| !shows_rival(feed));
+        let at_cursor = Read { cursor: read.cursor, after: None, ack: None, limit: 1, wait: NO_WAIT, behind: None };
+        let next = self.serve(&at_cursor).await?;
+        let cursor_seq = next.position().seq.get() - next.len() as u64;
+        if next.position().instance == after.instance && cursor_seq > after.seq.get() {
+            return Err(Error::from(SubscriptionError::SharedCursor(read.cursor)).into());
+        }
+        Ok(())
     }
 
     fn feed_for(&self, read: &Read) -> Result<Feed, Error> {
-        self.check_sole_reader(read)?;
         if let Some(feed) = self.take_idle(read, Fit::Continues) {
             return Ok(feed);
         }

@@ -10,6 +10,7 @@
 //! | `recovery` | rebuilds a predecessor's state from its journal |
 //! | `wiring/` | calls each mechanism, and sends what it returns |
 //! | `archive` | what the server's archive needs of it |
+//! | `keep_up` | tells flow control how far this server and its peers are behind |
 //! | `fast_turn` | lets most turns at light load skip the polls |
 //! | `harness` | entry points that only the simulator and tests call |
 //!
@@ -54,6 +55,7 @@ mod archive;
 mod dispatch;
 pub(crate) mod fast_turn;
 mod harness;
+mod keep_up;
 pub mod recovery;
 mod reset;
 pub(crate) mod state;

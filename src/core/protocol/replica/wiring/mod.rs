@@ -8,7 +8,6 @@ mod fast_turn;
 mod heirs;
 mod instance_loss;
 mod journal;
-mod keep_up;
 mod leader;
 mod releases;
 mod reopen;
