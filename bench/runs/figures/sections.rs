@@ -336,7 +336,7 @@ fn overload(run: &Run<'_>) -> Text {
     }
     fs::write(run.images.join("overload.svg"), overload::plot(&points)?)?;
     let head = "load as a multiple of capacity | flow control | ordered per second | p99 latency, ms | state transfers \
-                and new epochs";
+                and epochs";
     let capacity = rounded(capacity);
     let image = "![The ordered rate and the p99 latency against the offered load](../images/overload.svg)";
     Ok(format!("{}\n\nThe capacity was {capacity} transactions per second.\n\n{image}", table(head, rows)?))
