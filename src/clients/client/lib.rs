@@ -14,7 +14,7 @@
 // | `io_thread` | the thread behind the async types |
 // | `error_codes` | the codes that errors have in other languages, and over HTTP |
 // | `stop` | stops all servers of a cluster over the network |
-// | `random`, `short_list` | random bits; a list without an allocation |
+// | `random` | random bits |
 
 pub mod cluster;
 pub mod connector;
@@ -27,12 +27,12 @@ pub mod query;
 mod random;
 mod refused_sends;
 mod service;
-mod short_list;
 pub mod stop;
 pub mod subscription;
 pub mod tx_host;
 mod warnings;
 
+use ordain_session::shared::short_list;
 pub use ordain_session::{channel, instance_quorum, retry_token, version};
 pub use ordain_session::{sans_io, trace};
 

@@ -9,6 +9,7 @@
 //! | [`outbox`] | packs messages into datagrams |
 //! | [`instance_quorum`] | which instance of the order a client trusts |
 //! | [`retry_token`] | the token that makes a late retry idempotent |
+//! | [`shared`] | transactions, bookmarks and tickets, which clients and replicas both use |
 //! | [`trace`] | one JSON line for each request, as `ordain verify` reads it |
 //! | [`version`] | recognises servers that are too old |
 
@@ -17,5 +18,6 @@ pub mod instance_quorum;
 pub mod outbox;
 pub mod retry_token;
 pub mod sans_io;
+pub mod shared;
 pub mod trace;
 pub mod version;

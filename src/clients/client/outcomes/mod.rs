@@ -8,17 +8,13 @@
 //! | `watch` | results that come without a question |
 //! | `tags` | tells the questions from before a restore from later ones |
 //! | `pieces` | joins a long outcome |
-//! | `decline` | tells a decline from another failure |
 //! | `question_table` | keeps questions, their timers and their results |
 //! | `id_map`, `recent`, `ring` | the maps of these |
 //! | `limits` | their backoff, and how many questions may be open |
-//! | `ticket`, `error` | what the caller gets |
 
 mod asker;
 mod async_outcomes;
 pub(crate) mod blocking;
-pub(crate) mod decline;
-pub(crate) mod error;
 pub(crate) mod id_map;
 mod limits;
 pub(crate) mod pieces;
@@ -30,8 +26,9 @@ pub(crate) mod sides;
 mod tags;
 #[cfg(test)]
 mod tests;
-pub(crate) mod ticket;
 mod watch;
+
+pub(crate) use ordain_session::shared::{decline, outcome_error as error, ticket};
 
 pub use self::async_outcomes::AsyncOutcomes;
 pub use self::blocking::Outcomes;

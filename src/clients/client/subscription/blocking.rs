@@ -216,7 +216,7 @@ impl Subscription {
     /// # Errors
     /// If the bookmark is of another instance or sequence, or beyond what was returned. Nothing is acknowledged then.
     pub fn acknowledge(&mut self, bookmark: Bookmark) -> Result<(), SubscriptionError> {
-        let position = bookmark.position_in(self.machine.participant())?;
+        let position = super::error::position_in(bookmark, self.machine.participant())?;
         self.machine.ack(position)?;
         // Send the acknowledgement now, since the caller may not call again for long. Send nothing else: a full poll
         // would fire timeouts before the replies that wait in the socket are read.
@@ -536,7 +536,7 @@ impl Connector {
     /// As [`Connector::subscribe`].
     pub fn subscribe_at(&self, cursor: CursorId, after: Bookmark) -> Result<Subscription, SubscriptionError> {
         let participant = cursor.participant();
-        let mut position = after.position_in(participant)?;
+        let mut position = super::error::position_in(after, participant)?;
         if position.instance == Instance::NONE {
             position.instance = self.instance;
         } else if self.instance != Instance::NONE && self.instance != position.instance {

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::{fmt, io};
 
+use ordain_session::shared::bookmark::{Bookmark, Position};
 use ordain_session::version::OtherVersion;
 use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, SERVERS_MAX, Span};
 use ordain_wire::auth::NameError;
@@ -188,6 +189,11 @@ fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<Order
              to register it"
         ),
     }
+}
+
+/// The position of a bookmark, unless that is known to be of another sequence.
+pub(crate) fn position_in(bookmark: Bookmark, subscribed: Option<NodeId>) -> Result<Position, SubscriptionError> {
+    bookmark.position_in(subscribed).map_err(|given| SubscriptionError::OtherSequence { given, subscribed })
 }
 
 impl fmt::Display for SubscriptionError {

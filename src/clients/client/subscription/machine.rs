@@ -259,7 +259,7 @@ impl Machine {
     }
 
     /// Acknowledging frees transactions for good, so it never goes past what the caller was handed.
-    pub(super) fn ack(&mut self, Position { instance, seq }: Position) -> Result<(), SubscriptionError> {
+    pub(super) fn ack(&mut self, Position { instance, seq, .. }: Position) -> Result<(), SubscriptionError> {
         self.check_history()?;
         let is_inherited = self.ancestors.has(instance) && seq <= self.last_inherited;
         // The position that it was opened at need not name an instance.

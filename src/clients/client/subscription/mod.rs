@@ -13,7 +13,7 @@
 //! | `stream` | joins pages into transactions |
 //! | `ack` | repeats an acknowledgement until it is in force |
 //! | `standby` | withholds what a standby does not have yet |
-//! | `batch`, `bookmark`, `error` | what the caller gets |
+//! | `error` | what the caller gets |
 //!
 //! **Invariants**: every transaction after the position is returned once and in order, or an error says why not.
 //! **Limits**: what is in flight or waits for the caller fits the socket's receive buffer, of at most 4 MiB.
@@ -21,9 +21,7 @@
 mod ack;
 mod async_subscription;
 mod attachment;
-pub(crate) mod batch;
 pub(crate) mod blocking;
-pub(crate) mod bookmark;
 pub(crate) mod error;
 mod machine;
 mod outgoing;
@@ -34,6 +32,8 @@ mod standby;
 mod stream;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use ordain_session::shared::{batch, bookmark};
 
 pub use self::async_subscription::AsyncSubscription;
 pub use self::batch::{Batch, Transaction};

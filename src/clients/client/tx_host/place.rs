@@ -4,6 +4,7 @@
 //! however many participants it has.
 
 use ordain_session::sans_io::{Completion, Early, End, Handle, Proof};
+use ordain_session::shared::ticket::Ticket;
 use ordain_session::trace::line::{Earlier, Line, Outcome, Part};
 use ordain_types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
@@ -46,6 +47,12 @@ pub struct PlacePart<'a> {
 }
 
 impl Place {
+    /// The ticket with which to [wait for an outcome](crate::Outcomes::wait).
+    #[must_use]
+    pub fn ticket(&self) -> Ticket {
+        Ticket::new((self.order.get(), self.ts.get(), self.tx), 0, self.parts().map(|part| part.id.get()))
+    }
+
     /// Copies the place out of an answer.
     #[inline]
     fn of(tx: TxId, view: &AnswerView<'_>) -> Self {

@@ -7,3 +7,4 @@ pub mod reads_long;
 pub mod relay;
 pub mod send;
 pub mod votes;
+pub mod voting;

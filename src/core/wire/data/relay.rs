@@ -13,6 +13,8 @@ use crate::history::Landmark;
 
 /// Bytes of the longest outcome.
 pub const OUTCOME_MAX: usize = ordain_types::DATA_MAX;
+/// The most bytes of a service's result, which travels in several outcomes if it is long.
+pub const RESULT_MAX: usize = ordain_types::LONG_DATA_MAX;
 /// The most bytes in one RELAY. A longer outcome goes in [pieces](Piece).
 pub const BYTES_MAX: usize = 256;
 

@@ -94,7 +94,7 @@ impl Question {
         running: Instance,
         now: LocalTime,
     ) -> Result<Option<Answer>, SubscriptionError> {
-        let Position { instance, seq: position } = self.bookmark.position();
+        let Position { instance, seq: position, .. } = self.bookmark.position();
         let ancestry = history.ancestry();
         match (history.head.fit, ancestry.cut_of(instance)) {
             (Fit::Held, Some(_)) => Ok(Some(Answer::Restored { running, ancestry: Box::new(ancestry) })),

@@ -127,7 +127,7 @@ impl FreshWait {
     /// Takes the store's bookmark, and decides whether to read it again, or to ask the servers.
     #[doc(hidden)]
     pub fn on_bookmark(&mut self, bookmark: Bookmark) -> Result<(), FreshError> {
-        let applied = bookmark.position_in(Some(self.service))?.seq;
+        let applied = crate::subscription::error::position_in(bookmark, Some(self.service))?.seq;
         let now = clock::monotonic();
         self.bookmark = bookmark;
         if let Some(target) = self.target.filter(|target| applied < target.seq) {

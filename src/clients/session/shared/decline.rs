@@ -10,17 +10,17 @@ const TEXT_MAX: usize = 1_000;
 const _: () = assert!(PREFIX.len() + TEXT_MAX <= OUTCOME_MAX);
 
 /// The reason that stands for a decline with this text.
-pub(crate) fn reason_of(text: &str) -> String {
+pub fn reason_of(text: &str) -> String {
     format!("{PREFIX}{}", &text[..text.floor_char_boundary(TEXT_MAX)])
 }
 
 /// The text of the decline that a reason stands for. `None` for any other failure.
-pub(crate) fn text_of(reason: &str) -> Option<&str> {
+pub fn text_of(reason: &str) -> Option<&str> {
     reason.strip_prefix(PREFIX)
 }
 
 /// The reason of a failure, changed if it would be taken for a decline.
-pub(crate) fn escaped(reason: String) -> String {
+pub fn escaped(reason: String) -> String {
     if text_of(&reason).is_some() { format!("failed with {reason}") } else { reason }
 }
 

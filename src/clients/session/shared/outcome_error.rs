@@ -2,12 +2,14 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use ordain_session::version::OtherVersion;
 use ordain_types::{NodeId, SERVERS_MAX};
 use ordain_wire::auth::NameError;
 use ordain_wire::data::relay::OUTCOME_MAX;
 
-use super::limits::OPEN_MAX;
+use crate::version::OtherVersion;
+
+/// The most questions that may be open at once.
+pub const OPEN_MAX: usize = 1 << 20;
 
 /// Why an outcome did not come, or could not be given. None of these undoes the transaction.
 #[non_exhaustive]
@@ -46,7 +48,7 @@ pub enum OutcomeError {
     Failed(String),
     /// The service has finished the call, and has since deleted its result. The call may have succeeded or failed.
     Expired,
-    /// The service has [declined](crate::Failure::Declined) the call, with this text. A retry gets the same answer.
+    /// The service has declined the call, with this text. A retry gets the same answer.
     Declined(String),
 }
 

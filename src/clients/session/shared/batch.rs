@@ -66,7 +66,8 @@ pub struct Batch {
 
 impl Batch {
     /// `len` encoded transactions, the last of which has the number of `bookmark`.
-    pub(crate) const fn new(bytes: Vec<u8>, len: usize, bookmark: Bookmark) -> Self {
+    #[doc(hidden)]
+    pub const fn new(bytes: Vec<u8>, len: usize, bookmark: Bookmark) -> Self {
         Self { bytes, len, bookmark }
     }
 
@@ -76,13 +77,15 @@ impl Batch {
     }
 
     /// The transaction with this index, which begins at `offset` bytes, and the offset of the next.
-    pub(crate) fn at(&self, index: usize, offset: usize) -> Option<(Transaction<'_>, usize)> {
+    #[doc(hidden)]
+    pub fn at(&self, index: usize, offset: usize) -> Option<(Transaction<'_>, usize)> {
         let (view, len) = split(&self.bytes[offset..]).next()?;
         Some((self.numbered(index, view), offset + len))
     }
 
     /// Its transactions from the one with this index, which begins at `offset` bytes, and then those of `more`.
-    pub(crate) fn rest_followed_by(&self, index: usize, offset: usize, more: &Self) -> Self {
+    #[doc(hidden)]
+    pub fn rest_followed_by(&self, index: usize, offset: usize, more: &Self) -> Self {
         assert_eq!(self.position().seq.get() + more.len as u64, more.position().seq.get(), "a batch has no gap");
         Self::new([&self.bytes[offset..], &more.bytes].concat(), self.len - index + more.len, more.bookmark)
     }
@@ -139,7 +142,8 @@ impl fmt::Debug for Batch {
 }
 
 /// The whole and valid transactions at the start of `bytes`, each with the offset at which it ends.
-pub(crate) fn split(bytes: &[u8]) -> impl Iterator<Item = (TransactionView<'_>, usize)> {
+#[doc(hidden)]
+pub fn split(bytes: &[u8]) -> impl Iterator<Item = (TransactionView<'_>, usize)> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
         let Ok(Some((view, after))) = TransactionView::split(rest) else { return None };

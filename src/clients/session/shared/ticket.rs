@@ -8,18 +8,20 @@ use std::str::FromStr;
 use ordain_types::{NodeId, OrderNo, PARTICIPANTS_MAX, Principal, Timestamp, TxId};
 use ordain_wire::history::Landmark;
 
-use super::error::OutcomeError;
-use crate::short_list::ShortList;
-use crate::subscription::batch::Transaction;
-use crate::tx_host::place::Place;
+use super::batch::Transaction;
+use super::outcome_error::OutcomeError;
+use super::short_list::ShortList;
 
-/// Names an ordered transaction, to ask for its outcome or to give one. It comes from [`Place::ticket`] or
+/// Names an ordered transaction, to ask for its outcome or to give one. It comes from `Place::ticket` or
 /// [`Transaction::ticket`], and is no secret. Its text is opaque ASCII, which the clients of all languages read.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Ticket {
-    pub(crate) landmark: Landmark,
-    pub(super) sender: Option<Principal>,
-    pub(crate) participants: ShortList<NodeId>,
+    #[doc(hidden)]
+    pub landmark: Landmark,
+    #[doc(hidden)]
+    pub sender: Option<Principal>,
+    #[doc(hidden)]
+    pub participants: ShortList<NodeId>,
 }
 
 impl Ticket {
@@ -41,13 +43,15 @@ impl Ticket {
         self.landmark.order
     }
 
-    pub(super) fn check_names(&self, id: NodeId) -> Result<(), OutcomeError> {
+    #[doc(hidden)]
+    pub fn check_names(&self, id: NodeId) -> Result<(), OutcomeError> {
         if self.participants.contains(&id) { Ok(()) } else { Err(OutcomeError::NotNamed(id)) }
     }
 
     /// R-OUTCOME: whether an asker may know the outcome. Its server vouches that it may read the participant
     /// `readable`, or with `None` only that it may write.
-    pub(super) fn admits(&self, asker: Principal, readable: Option<NodeId>) -> bool {
+    #[doc(hidden)]
+    pub fn admits(&self, asker: Principal, readable: Option<NodeId>) -> bool {
         match readable {
             Some(participant) => self.participants.contains(&participant),
             // If the ticket does not name the sender, nothing tells that writer from the others.
@@ -64,16 +68,8 @@ impl Ticket {
     }
 }
 
-impl Place {
-    /// The ticket with which to [wait for an outcome](crate::Outcomes::wait).
-    #[must_use]
-    pub fn ticket(&self) -> Ticket {
-        Ticket::new((self.order.get(), self.ts.get(), self.tx), 0, self.parts().map(|part| part.id.get()))
-    }
-}
-
 impl Transaction<'_> {
-    /// The ticket with which to [give an outcome](crate::Outcomes::give), or to wait for another participant's.
+    /// The ticket with which to give an outcome, or to wait for another participant's.
     #[must_use]
     pub fn ticket(&self) -> Ticket {
         let sender = self.sender.unwrap_or_default().get();

@@ -12,8 +12,6 @@ use std::str::FromStr;
 use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::history::Landmark;
 
-use super::error::SubscriptionError;
-
 /// How far a subscriber has come, as two numbers of 64 bits without a sign. A [`Bookmark`] is easier to store, and
 /// also shows if the cluster was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +50,8 @@ pub struct Bookmark {
     instance: Instance,
     sequence: Sequence,
     seq: ParticipantSeq,
-    pub(crate) landmark: Landmark,
+    #[doc(hidden)]
+    pub landmark: Landmark,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -72,7 +71,8 @@ impl Bookmark {
     /// The length that no bookmark's text exceeds, also in later releases.
     pub const LEN_MAX: usize = 127;
 
-    pub(crate) const fn new(participant: Option<NodeId>, position: Position) -> Self {
+    #[doc(hidden)]
+    pub const fn new(participant: Option<NodeId>, position: Position) -> Self {
         Self {
             instance: position.instance,
             sequence: Sequence::Of(participant),
@@ -82,11 +82,13 @@ impl Bookmark {
     }
 
     /// The bookmark of a subscription that begins at its cursor, until it knows where that is.
-    pub(crate) const fn at_cursor(participant: Option<NodeId>, position: Position) -> Self {
+    #[doc(hidden)]
+    pub const fn at_cursor(participant: Option<NodeId>, position: Position) -> Self {
         Self { sequence: Sequence::AtCursorOf(participant), ..Self::new(participant, position) }
     }
 
-    pub(crate) const fn is_at_cursor(self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_at_cursor(self) -> bool {
         matches!(self.sequence, Sequence::AtCursorOf(_))
     }
 
@@ -114,16 +116,16 @@ impl Bookmark {
         self.at(seq).knowing(Landmark::of(order, ts, tx))
     }
 
-    pub(crate) const fn knowing(self, landmark: Landmark) -> Self {
+    #[doc(hidden)]
+    pub const fn knowing(self, landmark: Landmark) -> Self {
         Self { landmark, ..self }
     }
 
-    /// Its position, unless it is known to be of another sequence.
-    pub(crate) fn position_in(self, subscribed: Option<NodeId>) -> Result<Position, SubscriptionError> {
+    /// Its position, unless it is known to be of another sequence, which is then the error.
+    #[doc(hidden)]
+    pub fn position_in(self, subscribed: Option<NodeId>) -> Result<Position, Option<NodeId>> {
         match self.sequence {
-            Sequence::Of(given) | Sequence::AtCursorOf(given) if given != subscribed => {
-                Err(SubscriptionError::OtherSequence { given, subscribed })
-            }
+            Sequence::Of(given) | Sequence::AtCursorOf(given) if given != subscribed => Err(given),
             _ => Ok(self.position()),
         }
     }
@@ -155,7 +157,8 @@ impl From<Position> for Bookmark {
     }
 }
 
-pub(crate) fn checksum(body: &str) -> String {
+#[doc(hidden)]
+pub fn checksum(body: &str) -> String {
     blake3::hash(body.as_bytes()).to_hex()[..8].to_owned()
 }
 

@@ -7,8 +7,10 @@ use std::ops::Deref;
 
 /// Each length has one form, so the derived comparison is that of the items.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) enum ShortList<T> {
+pub enum ShortList<T> {
+    /// One item.
     One(T),
+    /// Two items.
     Two([T; 2]),
     /// None, or more than two.
     Other(Vec<T>),
