@@ -1,0 +1,26 @@
+//! A service's replica and its store, without sockets or a clock. The crate `client` gives it transactions and the time,
+//! and sends what it has to say. `docs/internals/services.md` has the rules.
+//!
+//! | module | job |
+//! |---|---|
+//! | `store`, `record`, `call` | what the user implements, stores and gets |
+//! | `run` | runs the user's function once |
+//! | `ids` | recognises a repeated id |
+//! | `position` | what a store knows of its service's decisions |
+//! | `stop` | why a replica cannot go on |
+#![expect(clippy::missing_errors_doc, reason = "an internal crate, whose public items have that section")]
+
+mod call;
+mod ids;
+mod position;
+mod record;
+mod run;
+mod stop;
+mod store;
+
+pub use self::call::{Call, Received, VerdictError, Verdicts};
+pub use self::position::VotePosition;
+pub use self::record::{Record, escaped};
+pub use self::run::{Program, shortened};
+pub use self::stop::{Difference, Stop};
+pub use self::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};

@@ -1,0 +1,90 @@
+//! What a store knows of its service's decisions.
+//!
+//! **Format.** `v3 CHECKSUM COMPARED READ BASIS`, where an unknown checksum is `-`. The texts of earlier releases begin
+//! with `v1` or `v2`, and also end with their basis.
+use std::fmt;
+
+use ordain_session::shared::bookmark::Bookmark;
+use ordain_types::{OrderNo, ParticipantSeq};
+
+use crate::store::StoreError;
+
+const INVALID: &str = "the voting state in the replica's store is damaged, or uses the format of a later release; \
+    start this replica from a copy of another replica's store";
+
+/// A store's position among the decisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VotePosition {
+    /// The sum of the digests of its successes. A store of an earlier release has none until it adopts a decision's.
+    pub checksum: Option<u64>,
+    /// The last call at which that checksum has equalled a decision's. Later calls are not answered yet.
+    pub compared: OrderNo,
+    /// The store needs no message of the vote sequence up to this one.
+    pub read: ParticipantSeq,
+    /// The last decision on which a commit rests. If a restore loses it, those calls may be decided differently.
+    pub basis: Bookmark,
+}
+
+impl VotePosition {
+    /// Reads what [`Store::votes`](crate::Store::votes) has returned. `None` if the store has followed no decision yet.
+    pub fn read(stored: &str) -> Result<Option<Self>, StoreError> {
+        match stored.split_whitespace().collect::<Vec<_>>()[..] {
+            [] | ["v1" | "v2", ..] => Ok(None),
+            ["v3", checksum, compared, read, basis] => {
+                Ok(Some(Self::of_words([checksum, compared, read, basis]).ok_or(INVALID)?))
+            }
+            _ => Err(INVALID.into()),
+        }
+    }
+
+    fn of_words([checksum, compared, read, basis]: [&str; 4]) -> Option<Self> {
+        Some(Self {
+            checksum: if checksum == "-" { None } else { Some(checksum.parse().ok()?) },
+            compared: OrderNo::new(compared.parse().ok()?),
+            read: ParticipantSeq::new(read.parse().ok()?),
+            basis: basis.parse().ok()?,
+        })
+    }
+
+    /// The basis in the text of any release.
+    pub fn basis_in(stored: &str) -> Result<Bookmark, StoreError> {
+        match stored.split_whitespace().collect::<Vec<_>>()[..] {
+            [] => Ok(Bookmark::START),
+            ["v1" | "v2" | "v3", .., basis] => Ok(basis.parse().map_err(|_| INVALID)?),
+            _ => Err(INVALID.into()),
+        }
+    }
+}
+
+impl fmt::Display for VotePosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { checksum, compared, read, basis } = self;
+        match checksum {
+            Some(checksum) => write!(f, "v3 {checksum} {compared} {read} {basis}"),
+            None => write!(f, "v3 - {compared} {read} {basis}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_position_is_read_back_from_its_text() {
+        let basis = Bookmark::START;
+        for text in [format!("v3 1 2 3 {basis}"), format!("v3 - 2 3 {basis}")] {
+            assert_eq!(VotePosition::read(&text).unwrap().unwrap().to_string(), text);
+        }
+        for text in [format!("v4 1 2 3 {basis}"), format!("v3 1 2 {basis}"), format!("v3 1 2 3 {basis} 4")] {
+            assert!(VotePosition::read(&text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_position_of_an_earlier_release_has_only_a_basis() {
+        let text = format!("v2 1 2 3 4 5 6 true {}", Bookmark::START);
+        assert_eq!(VotePosition::read(&text).unwrap(), None);
+        assert_eq!(VotePosition::basis_in(&text).unwrap(), Bookmark::START);
+    }
+}
