@@ -58,7 +58,8 @@ codes! {
     Timeout = 9 c"timeout",
     /// No server answered.
     Unreachable = 10 c"unreachable",
-    /// The servers cannot order at the moment, or a standby withholds a subscription.
+    /// The servers cannot order at the moment, or a standby withholds a subscription. With a
+    /// [participant](Error::participant), a call was abandoned for good because that shard was down.
     Unavailable = 11 c"unavailable",
     /// The servers are overloaded.
     Overloaded = 12 c"overloaded",
@@ -149,7 +150,8 @@ pub struct Error {
     /// The same call may succeed later. A transaction must be retried with the same id.
     pub retry: bool,
     /// For [`Code::Backlogged`] and [`Code::DataTooLong`], the participant whose backlog is the reason. For
-    /// [`Code::Declined`], the shard that has declined, if that is known.
+    /// [`Code::Declined`], the shard that has declined, if that is known. For [`Code::Unavailable`], the
+    /// shard whose absence has failed a call.
     pub participant: Option<u32>,
     /// The numbers that its text names; at most two.
     pub facts: Vec<(Fact, u64)>,
@@ -192,7 +194,8 @@ impl Error {
     /// Why a call that has a place has no result. `declined_by` is [`crate::Sent::declined_by`].
     #[must_use]
     pub fn of_call(error: OutcomeError, declined_by: Option<NodeId>) -> Self {
-        Self { participant: declined_by.map(NodeId::get), ..error.into() }
+        let error = Self::from(error);
+        Self { participant: declined_by.map(NodeId::get).or(error.participant), ..error }
     }
 
     /// The same error with one more fact.
@@ -349,10 +352,10 @@ impl From<SubscriptionError> for Error {
 
 impl From<OutcomeError> for Error {
     fn from(error: OutcomeError) -> Self {
-        use OutcomeError::{Forbidden, Full, Io, Lost, MayNotAct, Timeout, TooLong, Unattended, Version};
+        use OutcomeError::{Forbidden, Full, Io, Lost, MayNotAct, Stalled, Timeout, TooLong, Unattended, Version};
         let code = match &error {
             Io(cause) => code_of_io(cause),
-            Timeout | Unattended(_) => Code::Timeout,
+            Timeout | Unattended(_) | Stalled(_) => Code::Timeout,
             Forbidden | MayNotAct(_) => Code::Forbidden,
             Lost => Code::RolledBack,
             Version(_) => Code::Unsupported,
@@ -362,10 +365,13 @@ impl From<OutcomeError> for Error {
             OutcomeError::Failed(_) => Code::Failed,
             // Programs compare this text, so nothing is added to it.
             OutcomeError::Declined(text) => return Self::new(Code::Declined, text).undecided(),
+            OutcomeError::Unavailable { shard, .. } => {
+                return Self { participant: Some(shard.get()), ..Self::new(Code::Unavailable, &error).undecided() };
+            }
             _ => Code::InvalidArgument,
         };
         // A handler that also covers the send must not take the transaction for aborted.
-        Self { retry: matches!(error, Io(_) | Timeout | Unattended(_) | Full), ..Self::new(code, &error).undecided() }
+        Self { retry: error.is_timeout() || matches!(error, Io(_) | Full), ..Self::new(code, &error).undecided() }
     }
 }
 

@@ -66,6 +66,12 @@ impl Outbox {
         }
     }
 
+    /// How many bytes the queued messages carry.
+    #[must_use]
+    pub const fn backlog(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Notes that a message had to be repeated. Datagrams then stay small for a while, in case the path is narrow.
     pub const fn note_repeat(&mut self, now: LocalTime) {
         self.narrow_until = now.plus(NARROW_FOR);
@@ -81,6 +87,7 @@ impl Outbox {
         for message in self.messages.iter_mut().flat_map(|messages| messages.drain(..)) {
             each(message.relay(&self.bytes));
         }
+        self.bytes.clear();
     }
 
     /// Whether datagrams leave in batches, and ask for long replies.

@@ -313,7 +313,7 @@ fn print_outcomes(
 /// Adds the command to retry with, if that can help.
 pub(crate) fn without_outcome(error: OutcomeError, args: &Request, tx: TxId, token: RetryToken) -> Error {
     match error {
-        OutcomeError::Timeout | OutcomeError::Unattended(_) => Error::unreachable(with_retry(error, args, tx, token)),
+        _ if error.is_timeout() => Error::unreachable(with_retry(error, args, tx, token)),
         OutcomeError::Forbidden => Error::permission(error),
         _ => Error::no(error),
     }

@@ -4,15 +4,17 @@
 //! **Why the first pause adapts.** A busy participant answers late. Repeating all its questions would slow it further.
 //! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond; [`EARLY_MAX`]
 //! results that have come before their places.
-//! **Not here**: how questions are kept (`question_table`).
+//! **Not here**: how questions are kept (`question_table`), long results (`joins`), and late ones (`inquiry`).
 use std::collections::hash_map::Entry;
 
 use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of, mutate};
-use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
+use ordain_wire::data::relay::{Asker, Piece, Relay, Subject, Verb};
 
 use super::error::OutcomeError;
 use super::id_map::IdMap;
+use super::inquiry::Inquiry;
+use super::joins::{Joins, Window};
 use super::limits::{OPEN_MAX, PAUSE_MIN};
 use super::pieces::{Answer, Pieces};
 use super::question_table::QuestionTable;
@@ -20,6 +22,7 @@ use super::responder::EXPIRED;
 use super::tags::Tags;
 use super::ticket::Ticket;
 use super::watch::Watches;
+use super::{notice, pages};
 use crate::short_list::ShortList;
 use crate::warnings::{WARN_AFTER, WARN_EVERY};
 
@@ -28,6 +31,8 @@ const EARLY_MAX: usize = 16_384;
 /// When a new question is due: before any repeat.
 const AT_ONCE: LocalTime = LocalTime::new(0);
 const FIRST_PAUSE_MAX: Span = Span::millis(100);
+/// A call asks its other participants too once it has waited this long, or its first has no responder.
+const ASK_OTHERS_AFTER: Span = Span::millis(250);
 /// The pauses grow until a question takes this long to go round all servers.
 const ROUND_NS: u64 = 750_000_000;
 /// The longest pause is at least this for each open question, so that a participant's outage causes no flood.
@@ -52,15 +57,54 @@ pub(crate) struct Open {
     lost: ServerSet,
     /// Those that knew no responder when they were last asked.
     unattended: ServerSet,
+    /// It is for a call's result, which any of the call's services may know to be a failure.
+    is_call: bool,
+    /// Only a late result has one.
+    inquiry: Option<Box<Inquiry>>,
 }
 
 impl Open {
     /// Queues the question under its id for that server. `buffer` is scratch space.
     fn send(&self, to: ServerId, id: u32, buffer: &mut Vec<u8>, outbox: &mut Outbox) {
+        self.send_about(self.subject, to, id, buffer, outbox);
+    }
+
+    /// The same for another participant or outcome number.
+    fn send_about(&self, subject: Subject, to: ServerId, id: u32, buffer: &mut Vec<u8>, outbox: &mut Outbox) {
         buffer.clear();
         buffer.extend(self.participants.iter().flat_map(|id| id.get().to_le_bytes()));
         let asker = Asker { id, ..Asker::EXTENDED };
-        outbox.push(to, Relay { verb: Verb::Ask, subject: self.subject, asker, bytes: buffer });
+        outbox.push(to, Relay { verb: Verb::Ask, subject, asker, bytes: buffer });
+    }
+
+    /// Asks some other participants of a call whose result is late, under the same id.
+    #[cold]
+    fn ask_others(&mut self, to: ServerId, id: u32, buffer: &mut Vec<u8>, outbox: &mut Outbox) {
+        for participant in self.inquiry.get_or_insert_default().next_others(&self.participants) {
+            self.send_about(Subject { participant, ..self.subject }, to, id, buffer, outbox);
+        }
+    }
+
+    /// Takes a reply about another subject than the question's: a page, a notice, or another participant's result.
+    /// Returns how the question ends, if it does.
+    #[cold]
+    fn on_related(&mut self, id: u32, from: ServerId, reply: &Relay<'_>, joins: &mut Joins) -> Option<Answer> {
+        if self.subject.number != 0 || reply.subject.landmark != self.subject.landmark {
+            return None;
+        }
+        if reply.subject.participant != self.subject.participant {
+            let index = self.participants.iter().position(|id| *id == reply.subject.participant)?;
+            return self.inquiry.as_mut().filter(|_| self.is_call)?.on_other_reply(index, reply);
+        }
+        let piece = Piece::read(reply.bytes).ok().filter(|_| reply.verb == Verb::Piece)?;
+        // The participant has a responder, whatever another server has said.
+        self.unattended = ServerSet::default();
+        if reply.subject.number == notice::NUMBER {
+            self.inquiry.get_or_insert_default().on_own_notice(&piece);
+            return None;
+        }
+        let result = joins.add(id, from, pages::page_of(reply.subject.number)?, &piece)?;
+        Some(Answer { outcome: Ok(result), declined_by: None })
     }
 
     /// Notes that the question has left, for the first time or again. Returns how long it has waited so far.
@@ -100,11 +144,16 @@ impl Open {
     }
 
     fn why_late(&self) -> OutcomeError {
-        if self.unattended.is_empty() {
-            OutcomeError::Timeout
-        } else {
-            OutcomeError::Unattended(self.subject.participant)
+        if !self.unattended.is_empty() {
+            return OutcomeError::Unattended(self.subject.participant);
         }
+        self.reason().map_or(OutcomeError::Timeout, OutcomeError::Stalled)
+    }
+
+    /// Why the result is late, if a replica has said so.
+    fn reason(&self) -> Option<String> {
+        let inquiry = self.inquiry.as_ref()?;
+        inquiry.own_reason.as_ref().or(inquiry.other_reason.as_ref()).cloned()
     }
 }
 
@@ -114,6 +163,7 @@ pub(super) struct Overdue {
     pub(super) subject: Subject,
     pub(super) waited: Span,
     pub(super) is_unattended: bool,
+    pub(super) reason: Option<String>,
 }
 
 #[derive(Debug, Default)]
@@ -132,6 +182,7 @@ pub(crate) struct Questions {
     calls: IdMap<OrderNo, u32>,
     /// Unasked results whose calls have no place yet, each at the [`early_index`] of its order number.
     early: Vec<(Subject, Pieces)>,
+    joins: Joins,
     /// Scratch space for the participants of a question.
     buffer: Vec<u8>,
     tags: Tags,
@@ -223,6 +274,7 @@ impl Questions {
         let participant = ticket.participants.first().copied().unwrap_or_default();
         let order = ticket.order();
         let mut open = self.prepare(ticket, participant, 0, deadline)?;
+        open.is_call = true;
         if !self.takes_unasked() {
             // The client has seen a restore. Pushed results may be of the old history, so it takes none any more.
             self.early.clear();
@@ -230,12 +282,18 @@ impl Questions {
         }
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
         // A result is pushed to the transaction's sender, and only a transaction with data names its sender.
-        let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
+        let mut is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
         // The result may have come before the answer that gave the transaction its place.
         if let Some((subject, pieces)) = self.early.get_mut(early_index(open.subject))
-            && *subject == open.subject
+            && subject.landmark == open.subject.landmark
+            && subject.participant == participant
         {
-            open.pieces = std::mem::take(pieces);
+            if subject.number == 0 {
+                open.pieces = std::mem::take(pieces);
+            } else {
+                // The pages of a long result have come, and were not kept.
+                is_watched = false;
+            }
         }
         // `take` gives the result only if all its pieces have come.
         if let Some(answer) = open.pieces.take() {
@@ -260,11 +318,13 @@ impl Questions {
 
     pub(super) fn cancel(&mut self, id: u32) {
         self.forget_call(id);
+        self.joins.remove(id);
         self.table.remove(id);
     }
 
     fn end(&mut self, id: u32, answer: Answer) {
         self.forget_call(id);
+        self.joins.remove(id);
         self.table.end(id, answer);
     }
 
@@ -316,17 +376,22 @@ impl Questions {
     /// Adds a reply to question `id`, and ends that once its outcome is whole, has expired, or a majority refuses.
     #[inline(always)]
     fn add_reply(&mut self, now: LocalTime, from: ServerId, id: u32, reply: &Relay<'_>) {
-        let Some(open) = self.table.open(id).filter(|open| open.subject == reply.subject) else { return };
+        let Some(open) = self.table.open(id) else { return };
+        if open.subject != reply.subject {
+            if let Some(answer) = open.on_related(id, from, reply, &mut self.joins) {
+                let asked = open.asked;
+                self.end_answered(now, from, id, asked, answer);
+            }
+            return;
+        }
         // Only a majority can refuse: one server may have older rights, or belong to another cluster.
         let majority = majority_of(self.servers);
         match reply.verb {
             Verb::Outcome | Verb::Piece => {
                 open.pieces.add(reply);
                 let Some(answer) = open.pieces.take() else { return };
-                let took = now.since(open.asked.unwrap_or(now));
-                self.note_wait(took);
-                self.preferred = from.index();
-                self.end(id, answer);
+                let asked = open.asked;
+                self.end_answered(now, from, id, asked, answer);
             }
             Verb::Forbidden => {
                 open.forbidden.insert(from);
@@ -346,6 +411,14 @@ impl Questions {
         }
     }
 
+    /// Ends a question that first left at `asked`, and learns from it how long to wait and where to ask.
+    #[inline(always)]
+    fn end_answered(&mut self, now: LocalTime, from: ServerId, id: u32, asked: Option<LocalTime>, answer: Answer) {
+        self.note_wait(now.since(asked.unwrap_or(now)));
+        self.preferred = from.index();
+        self.end(id, answer);
+    }
+
     /// Keeps a result whose call has no place yet, until a later one needs its slot. Late copies from further replicas
     /// end up here too.
     fn keep_early(&mut self, reply: &Relay<'_>) {
@@ -358,10 +431,16 @@ impl Questions {
             *subject = reply.subject;
             pieces.clear();
         }
-        pieces.add(reply);
+        if subject.number == 0 {
+            pieces.add(reply);
+        }
     }
 
     pub(crate) fn due(&self) -> LocalTime {
+        if self.joins.has_window() { AT_ONCE } else { self.question_due() }
+    }
+
+    fn question_due(&self) -> LocalTime {
         let due = self.table.next_due().map_or(LocalTime::NEVER, |(due, _)| due);
         if self.sent_in_burst == BURST { due.max(self.burst_ends) } else { due }
     }
@@ -373,8 +452,8 @@ impl Questions {
             self.sent_in_burst = 0;
         }
         let pause_max = self.pause_max();
-        // Each round ends a question, or sends it and sets its timer. `due` also keeps the limit of a burst.
-        while self.due() <= now {
+        // Each round ends a question, or sends it and sets its timer. `question_due` keeps the limit of a burst.
+        while self.question_due() <= now {
             let Some((_, id)) = self.table.next_due() else { break };
             let Some(open) = self.table.open(id) else { break };
             let subject = open.subject;
@@ -386,16 +465,39 @@ impl Questions {
                 self.expire(id);
                 continue;
             }
+            if !self.joins.needs_repeat(id) {
+                let due = now.plus(open.pause).min(open.deadline);
+                self.table.postpone_next(due);
+                continue;
+            }
             // The id on the wire depends on the server's instance, so that no reply from before a restore matches.
-            open.send(to, self.tags.translate(to, id), &mut self.buffer, outbox);
+            let wire_id = self.tags.translate(to, id);
+            open.send(to, wire_id, &mut self.buffer, outbox);
             let waited = open.note_sent(now, &mut self.watches, outbox);
+            let is_unattended = !open.unattended.is_empty();
+            if open.is_call && open.participants.len() > 1 && (is_unattended || waited >= ASK_OTHERS_AFTER) {
+                open.ask_others(to, wire_id, &mut self.buffer, outbox);
+            }
             if waited >= WARN_AFTER && now >= self.warn_at {
-                self.overdue = Some(Overdue { subject, waited, is_unattended: !open.unattended.is_empty() });
+                self.overdue = Some(Overdue { subject, waited, is_unattended, reason: open.reason() });
                 self.warn_at = now.plus(WARN_EVERY);
             }
             let due = open.schedule_repeat(now, to, pause_max, self.servers);
             self.table.postpone_next(due);
             self.sent_in_burst += 1;
+        }
+        self.request_pages(outbox);
+    }
+
+    /// Queues the questions for the pages that are next in turn.
+    fn request_pages(&mut self, outbox: &mut Outbox) {
+        while let Some(Window { question, server, pages }) = self.joins.next_window() {
+            let open = self.table.open(question).expect("a join ends with its question");
+            let wire_id = self.tags.translate(server, question);
+            for page in pages {
+                let subject = Subject { number: pages::number_of(page), ..open.subject };
+                open.send_about(subject, server, wire_id, &mut self.buffer, outbox);
+            }
         }
     }
 

@@ -128,9 +128,9 @@ impl Outcomes {
     ) -> Result<(), OutcomeError> {
         // Reading the clock takes about as long as queueing an outcome.
         let now = clock::monotonic();
-        let given = all.into_iter().try_for_each(|(ticket, number, bytes)| {
-            self.queue_at(now, ticket, number, Reply { outcome: Ok(bytes), declined_by: None })
-        });
+        let given = all
+            .into_iter()
+            .try_for_each(|(ticket, number, bytes)| self.queue_at(now, ticket, number, Reply::by_hand(Ok(bytes))?));
         self.flush();
         given.and(self.check())
     }
@@ -149,9 +149,10 @@ impl Outcomes {
     /// Gives an outcome or a failure, which the next [`Outcomes::poll`] sends.
     #[doc(hidden)]
     pub fn queue(&mut self, ticket: &Ticket, number: u8, outcome: Result<&[u8], &str>) -> Result<(), OutcomeError> {
-        self.queue_reply(ticket, number, Reply { outcome, declined_by: None })
+        self.queue_reply(ticket, number, Reply::by_hand(outcome)?)
     }
 
+    /// Like [`Outcomes::queue`], for a service. Its result, which is outcome 0, may be as long as a payload.
     pub(crate) fn queue_reply(&mut self, ticket: &Ticket, number: u8, reply: Reply<'_>) -> Result<(), OutcomeError> {
         self.queue_at(clock::monotonic(), ticket, number, reply)
     }
@@ -228,8 +229,17 @@ impl Outcomes {
 
     /// For a program that has deleted an outcome: see `Responder::tell_expired`.
     pub(crate) fn tell_expired(&mut self, question: Question, through: Timestamp) {
-        if let Some(responder) = &mut self.sides.responder {
+        if let Some(responder) = &self.sides.responder {
             responder.tell_expired(question, through, &mut self.sides.outbox);
+        }
+    }
+
+    /// Tells those who wait for a result why it has yet to come. If their time runs out, they get
+    /// [`OutcomeError::Stalled`] with the first 480 bytes of the latest text.
+    #[cfg_attr(not(test), allow(dead_code))]
+    pub(crate) fn tell_waiting(&mut self, question: Question, why: &str) {
+        if let Some(responder) = &self.sides.responder {
+            responder.tell_waiting(question, why, &mut self.sides.outbox);
         }
     }
 

@@ -7,7 +7,10 @@
 //! | `sides`, `asker`, `responder` | the logic, without I/O |
 //! | `watch` | results that come without a question |
 //! | `tags` | tells the questions from before a restore from later ones |
-//! | `pieces` | joins a long outcome |
+//! | `given` | the outcomes that a responder keeps |
+//! | `pieces` | joins the pieces of an outcome |
+//! | `pages`, `joins` | how a long result travels, and how it is joined |
+//! | `notice`, `inquiry` | why a result is late, and what the call's other participants know |
 //! | `question_table` | keeps questions, their timers and their results |
 //! | `id_map`, `recent`, `ring` | the maps of these |
 //! | `limits` | their backoff, and how many questions may be open |
@@ -15,8 +18,13 @@
 mod asker;
 mod async_outcomes;
 pub(crate) mod blocking;
+mod given;
 pub(crate) mod id_map;
+mod inquiry;
+mod joins;
 mod limits;
+mod notice;
+mod pages;
 pub(crate) mod pieces;
 mod question_table;
 mod recent;

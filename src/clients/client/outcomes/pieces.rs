@@ -1,6 +1,6 @@
 //! Joins the pieces of an outcome, which come in any order and from any replica.
 use ordain_types::NodeId;
-use ordain_wire::data::relay::{Piece, Relay, Verb};
+use ordain_wire::data::relay::{Marks, Piece, Relay, Verb};
 
 use super::decline;
 use super::error::OutcomeError;
@@ -64,18 +64,27 @@ impl Pieces {
         }
     }
 
+    pub(super) const fn has_begun(&self) -> bool {
+        self.identity.is_some()
+    }
+
     /// The outcome, if it is whole.
     pub(super) fn take(&mut self) -> Option<Answer> {
+        self.take_marked().map(|(answer, _)| answer)
+    }
+
+    /// The same, with the marks that a failure has.
+    pub(super) fn take_marked(&mut self) -> Option<(Answer, Marks)> {
         if !self.is_whole {
             return None;
         }
         let Self { is_failure, bytes, identity, .. } = std::mem::take(self);
         if !is_failure {
-            return Some(Answer { outcome: Ok(bytes), declined_by: None });
+            return Some((Answer { outcome: Ok(bytes), declined_by: None }, Marks::default()));
         }
-        let reason = String::from_utf8_lossy(&bytes);
-        let Some(text) = decline::text_of(&reason) else { return Some(OutcomeError::Failed(reason.into()).into()) };
-        let declined_by = identity.and_then(|(digest, _)| Piece::decliner_in(digest, &bytes));
-        Some(Answer { outcome: Err(OutcomeError::Declined(text.to_owned())), declined_by })
+        let marks = identity.map(|(digest, _)| Marks::read(digest, &bytes)).unwrap_or_default();
+        let error = decline::error_of(&String::from_utf8_lossy(&bytes));
+        let declined_by = marks.declined_by.filter(|_| matches!(error, OutcomeError::Declined(_)));
+        Some((Answer { outcome: Err(error), declined_by }, marks))
     }
 }

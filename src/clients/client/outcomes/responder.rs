@@ -8,12 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span, Timestamp, mutate};
-use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
+use ordain_wire::data::relay::{Asker, Marks, OUTCOME_MAX, RESULT_MAX, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
 
 use super::error::OutcomeError;
+use super::given::{Given, Kept, Recipient};
 use super::limits::{KEPT_MAX, PAUSE_MIN, RENEW_PAUSE_MAX};
-use super::recent::{Key, Recent};
+use super::notice::{self, Notice};
+use super::pages;
+use super::recent::Key;
 use super::ticket::Ticket;
 use super::watch::Watchers;
 
@@ -41,45 +44,35 @@ pub(crate) struct Reply<'a> {
     pub(crate) outcome: Result<&'a [u8], &'a str>,
     /// For a decline: the shard that has declined, if that is known.
     pub(crate) declined_by: Option<NodeId>,
+    /// It is a service's result, which the servers have decided. A failure then holds at all of the call's services.
+    pub(crate) is_decided: bool,
+}
+
+impl<'a> Reply<'a> {
+    /// What a participant gives by hand, through the public methods of `Outcomes`.
+    pub(super) fn by_hand(outcome: Result<&'a [u8], &'a str>) -> Result<Self, OutcomeError> {
+        match outcome {
+            Ok(bytes) if bytes.len() > OUTCOME_MAX => Err(OutcomeError::TooLong(bytes.len())),
+            _ => Ok(Self { outcome, declined_by: None, is_decided: false }),
+        }
+    }
 }
 
 #[derive(Debug)]
 struct Waiter {
-    server: ServerId,
-    subject: Subject,
+    to: Recipient,
     readable: Option<NodeId>,
     expires: LocalTime,
 }
 
-#[derive(Debug)]
-struct Given {
-    ticket: Ticket,
-    bytes: Vec<u8>,
-    is_failure: bool,
-    declined_by: Option<NodeId>,
-    /// It has answered a question.
-    is_sent: bool,
-}
-
-impl Given {
-    fn answer(&mut self, waiter: &Waiter, asker: Asker, outbox: &mut Outbox) {
-        self.is_sent = true;
-        if self.ticket.admits(asker.principal, waiter.readable) {
-            self.send(waiter.subject, waiter.server, asker, outbox);
+impl Waiter {
+    fn answer(&self, given: &mut Given, outbox: &mut Outbox) {
+        if given.ticket.admits(self.to.asker.principal, self.readable) {
+            given.send(self.to, outbox);
         } else {
-            outbox.push(waiter.server, Relay { verb: Verb::Forbidden, subject: waiter.subject, asker, bytes: &[] });
+            self.to.send(Verb::Forbidden, &[], outbox);
         }
-    }
-
-    fn send(&self, subject: Subject, server: ServerId, asker: Asker, outbox: &mut Outbox) {
-        if !self.is_failure && self.bytes.len() <= BYTES_MAX {
-            outbox.push(server, Relay { verb: Verb::Outcome, subject, asker, bytes: &self.bytes });
-            return;
-        }
-        for piece in Piece::split(&self.bytes, self.is_failure) {
-            let piece = self.declined_by.map_or(piece, |shard| piece.declined_by(shard));
-            outbox.push(server, Relay { verb: Verb::Piece, subject, asker, bytes: piece.write(&mut [0; BYTES_MAX]) });
-        }
+        given.is_sent = true;
     }
 }
 
@@ -88,7 +81,7 @@ pub(super) struct Responder {
     pub(super) id: NodeId,
     /// The only instance whose servers it answers. `None` if the program's outcomes hold in every instance.
     instance: Option<Instance>,
-    given: Recent<Given>,
+    given: Kept,
     pub(super) watchers: Watchers,
     waiters: BTreeMap<(Key, Asker), Waiter>,
     pub(super) questions: BTreeSet<Question>,
@@ -111,7 +104,7 @@ impl Responder {
             return;
         }
         self.instance = Some(instance);
-        self.given = Recent::default();
+        self.given = Kept::default();
         self.watchers = Watchers::default();
         self.waiters.clear();
         self.questions.clear();
@@ -131,21 +124,23 @@ impl Responder {
         reply: Reply<'_>,
         outbox: &mut Outbox,
     ) -> Result<(), OutcomeError> {
-        let Reply { outcome, declined_by } = reply;
-        let is_failure = outcome.is_err();
+        let Reply { outcome, declined_by, is_decided } = reply;
+        // A caller needs the mark only from the other participants, and an older caller would lose the shard over it.
+        let is_first = ticket.participants.first() == Some(&self.id);
+        let failure = outcome.is_err().then_some(Marks { declined_by, is_decided: is_decided && !is_first });
         let outcome = outcome.unwrap_or_else(|text| &text.as_bytes()[..text.floor_char_boundary(OUTCOME_MAX)]);
         ticket.check_names(self.id)?;
-        if outcome.len() > OUTCOME_MAX {
+        let len_max = if number == 0 { RESULT_MAX } else { OUTCOME_MAX };
+        if outcome.len() > len_max {
             return Err(OutcomeError::TooLong(outcome.len()));
         }
         let key = Key::new(ticket.landmark, number);
         if let Some(given) = self.given.get_mut(key) {
             // An asker may have the first outcome already, so it must never change.
-            let is_same = given.bytes == outcome && given.is_failure == is_failure;
+            let is_same = given.bytes == outcome && given.failure.is_some() == failure.is_some();
             return if is_same { Ok(()) } else { Err(OutcomeError::Changed) };
         }
-        let mut given =
-            Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, declined_by, is_sent: false };
+        let mut given = Given::new(ticket, outcome, failure);
         self.questions.remove(&Question { order: ticket.landmark.order, number });
         self.publish(now, key, &mut given, outbox);
         self.given.insert(key, given);
@@ -162,7 +157,7 @@ impl Responder {
         while let Some((&(awaited, asker), waiter)) = self.waiters.range((key, Asker::default())..).next()
             && awaited == key
         {
-            given.answer(waiter, asker, outbox);
+            waiter.answer(given, outbox);
             // A watcher that has also asked has its answer now.
             if watcher.is_some_and(|(_, watching)| watching.nonce == asker.nonce) {
                 watcher = None;
@@ -171,37 +166,58 @@ impl Responder {
         }
         if let Some((server, asker)) = watcher {
             let subject = Subject { participant: self.id, landmark: given.ticket.landmark, number: key.number };
-            given.send(subject, server, asker, outbox);
+            given.send(Recipient { server, asker, subject }, outbox);
         }
     }
 
     /// Tells those who wait for an outcome that it has expired, unless its transaction is newer than `through`.
-    pub(super) fn tell_expired(&mut self, question: Question, through: Timestamp, outbox: &mut Outbox) {
-        let first = Key::new(Landmark { order: question.order, stamp: 0 }, question.number);
-        for (&(_, asker), waiter) in self.waiters.range((first, Asker::default())..) {
-            let subject = waiter.subject;
-            if subject.landmark.order != question.order || subject.number != question.number {
-                break;
-            }
-            if !subject.landmark.is_after(through) {
-                outbox.push(waiter.server, Relay { verb: EXPIRED, subject, asker, bytes: &[] });
-            }
+    pub(super) fn tell_expired(&self, question: Question, through: Timestamp, outbox: &mut Outbox) {
+        for to in self.waiting_for(question).filter(|to| !to.subject.landmark.is_after(through)) {
+            to.send(EXPIRED, &[], outbox);
         }
+    }
+
+    /// Tells those who wait for a result why it has yet to come.
+    pub(super) fn tell_waiting(&self, question: Question, why: &str, outbox: &mut Outbox) {
+        let notice = Notice::new(why);
+        // The asker of another outcome would not read the notice, or would even take it for its outcome.
+        for to in self.waiting_for(question).filter(|to| to.subject.number == 0) {
+            to.send_pieces(notice::NUMBER, notice.pieces(), outbox);
+        }
+    }
+
+    /// Those who wait for an outcome with this order number, in any history.
+    fn waiting_for(&self, Question { order, number }: Question) -> impl Iterator<Item = Recipient> {
+        let first = Key::new(Landmark { order, stamp: 0 }, number);
+        let from_first = self.waiters.range((first, Asker::default())..).map(|(_, waiter)| waiter.to);
+        from_first.take_while(move |to| to.subject.landmark.order == order && to.subject.number == number)
     }
 
     /// Answers a question from the kept outcomes. Otherwise keeps it for the program, as far as there is room.
     pub(super) fn on_question(&mut self, now: LocalTime, server: ServerId, question: &Relay<'_>, outbox: &mut Outbox) {
         // In `bytes`, the server names a participant that the asker may read, if there is one.
-        let Relay { subject, asker, bytes, .. } = *question;
-        let waiter =
-            Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
+        let Relay { mut subject, asker, bytes, .. } = *question;
+        let readable = Participants::new(bytes).get(0);
+        let waiter_for =
+            |subject| Waiter { to: Recipient { server, asker, subject }, readable, expires: now.plus(WAITER_TTL) };
+        if pages::page_of(subject.number).is_some() {
+            if let Some(result) = self.given.get_mut(Key::new(subject.landmark, 0)).filter(|given| given.is_long()) {
+                waiter_for(subject).answer(result, outbox);
+                return;
+            }
+            // Only a service answers for one instance. It has no outcome but the result, from which all pages come.
+            if self.instance.is_some() {
+                subject.number = 0;
+            }
+        }
+        let waiter = waiter_for(subject);
         let key = Key::new(subject.landmark, subject.number);
         if let Some(given) = self.given.get_mut(key) {
             // The earlier answer may have been lost with its batch, so batching pauses.
             if given.is_sent {
                 outbox.note_repeat(now);
             }
-            given.answer(&waiter, asker, outbox);
+            waiter.answer(given, outbox);
             return;
         }
         if self.waiters.len() < KEPT_MAX {

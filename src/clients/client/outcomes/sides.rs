@@ -27,9 +27,11 @@ impl Sides {
 
     /// The warning for a question that has been open for long. `has_heard`: a server has ever answered.
     pub(crate) fn overdue(&mut self, has_heard: bool) -> Option<String> {
-        let Overdue { subject, waited, is_unattended } = self.questions.overdue.take()?;
+        let Overdue { subject, waited, is_unattended, reason } = self.questions.overdue.take()?;
         let why = if is_unattended {
             "that participant has no responder (a process that publishes its results); start one of its replicas"
+        } else if let Some(reason) = &reason {
+            reason
         } else if has_heard {
             "the participant may be lagging (see `ordain participant list`), or the servers may be down. It is also \
              possible that the participant never produced this result, or has deleted it"

@@ -48,7 +48,7 @@ fn pass_in(
 }
 
 fn give(responder: &mut Sides, now: LocalTime, order: u64, outcome: Result<&[u8], &str>) {
-    let reply = super::responder::Reply { outcome, declined_by: None };
+    let reply = super::responder::Reply { outcome, declined_by: None, is_decided: false };
     responder.responder.as_mut().unwrap().give(now, &ticket(order), 0, reply, &mut responder.outbox).unwrap();
 }
 

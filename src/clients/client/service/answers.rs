@@ -219,7 +219,7 @@ impl Answers {
 }
 
 pub(super) fn give_result(outcomes: &mut Outcomes, settings: &Settings, record: &Record) -> Result<(), OutcomeError> {
-    let reply = Reply { outcome: record.result(), declined_by: decliner_of(settings, record) };
+    let reply = Reply { outcome: record.result(), declined_by: decliner_of(settings, record), is_decided: false };
     outcomes.queue_reply(&record.ticket, RESULT, reply)
 }
 

@@ -240,7 +240,7 @@ impl Client {
             };
             let Ended { sent, token } = *ended;
             // The program is told to call again, and that must not get a second place.
-            let is_late = matches!(outcome, Err(OutcomeError::Timeout | OutcomeError::Unattended(_)));
+            let is_late = outcome.as_ref().is_err_and(OutcomeError::is_timeout);
             if is_late && let Some(token) = token {
                 results.undecided.keep(sent.tx, token);
             }

@@ -46,16 +46,29 @@ pub enum OutcomeError {
     Io(io::Error),
     /// The participant has failed to apply the transaction, for this reason. A retry gets the same answer.
     Failed(String),
-    /// The service has finished the call, and has since deleted its result. The call may have succeeded or failed.
+    /// The service has finished the call, and has since deleted its result. The call may have taken effect
+    /// once, and will not again.
     Expired,
     /// The service has declined the call, with this text. A retry gets the same answer.
     Declined(String),
+    /// No result came in time, and a replica has said why: for example, which shard the call waits for. Ask again.
+    Stalled(String),
+    /// The call was abandoned because one of its shards was down, so no service has applied it. A retry gets the same
+    /// answer, and a new attempt needs a new id.
+    Unavailable {
+        /// The shard that was down.
+        shard: NodeId,
+        /// How the replica that abandoned the call knew that.
+        text: String,
+    },
 }
 
-/// Whether a replica has failed a call for the length of its result. The reason itself cannot give the fix, because
-/// all replicas must store and pass on the same text.
-fn is_of_long_result(reason: &str) -> bool {
-    reason.starts_with("the result has ") && reason.ends_with(&format!(" bytes; at most {OUTCOME_MAX}"))
+impl OutcomeError {
+    /// Whether the time has run out, so that the outcome may still come if it is requested again.
+    #[must_use]
+    pub const fn is_timeout(&self) -> bool {
+        matches!(self, Self::Timeout | Self::Unattended(_) | Self::Stalled(_))
+    }
 }
 
 impl fmt::Display for OutcomeError {
@@ -116,18 +129,23 @@ impl fmt::Display for OutcomeError {
             }
             Self::Name(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket error: {error}"),
-            Self::Failed(reason) if is_of_long_result(reason) => write!(
-                f,
-                "the participant failed to apply the transaction: {reason} are allowed. Change the service to store \
-                 the long result in its database and return only a key. The caller can then look up that key in an \
-                 up-to-date replica's database (the manual calls this a fresh read)"
-            ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(
-                "the service has already finished this call, but the result has expired. Read the service's data to \
-                 find out what the call did. To keep results for longer, raise `keep_results`",
+                "the service has already finished this call, but the result has expired. The call may have taken \
+                 effect once, and a repeat with this id will not apply it again. Read the service's data to find out \
+                 what the call did. To keep results for longer, raise `keep_results`",
             ),
             Self::Declined(text) => write!(f, "the call was declined: {text}"),
+            Self::Stalled(why) => write!(
+                f,
+                "timed out waiting for the result: {why}. The transaction is already ordered, and may still take \
+                 effect. Request the result again, or repeat the call with the same id"
+            ),
+            Self::Unavailable { shard, text } => write!(
+                f,
+                "the call was abandoned because shard {shard} is unavailable: {text}. Nothing was applied. A repeat \
+                 with the same id gets this error again, so use a new id for a new attempt"
+            ),
         }
     }
 }

@@ -46,7 +46,37 @@ pub enum Verb {
     Piece = 10,
 }
 
-impl Verb {}
+/// What the digest of a failure's pieces says beside its hash. An asker that does not look for this only compares the
+/// digests of pieces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Marks {
+    /// For a decline: the shard that has declined.
+    pub declined_by: Option<NodeId>,
+    /// The servers have decided that the call fails at all of its services.
+    pub is_decided: bool,
+}
+
+impl Marks {
+    /// The bits below this one hold the shard's id plus 1.
+    const DECIDED: u64 = 1 << 33;
+
+    /// The marks in the `digest` of a failure's pieces. `reason` is the whole outcome.
+    #[must_use]
+    pub fn read(digest: u64, reason: &[u8]) -> Self {
+        let is_failure = true;
+        let bits = digest ^ Piece::digest_of(reason, is_failure);
+        if bits >= 2 * Self::DECIDED {
+            return Self::default();
+        }
+        let shard = (bits & !Self::DECIDED).checked_sub(1).and_then(|id| u32::try_from(id).ok());
+        Self { declined_by: shard.map(NodeId::new), is_decided: bits & Self::DECIDED != 0 }
+    }
+
+    fn bits(self) -> u64 {
+        let shard = self.declined_by.map_or(0, |shard| u64::from(shard.get()) + 1);
+        if self.is_decided { shard | Self::DECIDED } else { shard }
+    }
+}
 
 /// A part of an outcome that is long, or is the text of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +87,8 @@ pub struct Piece<'a> {
     pub index: u8,
     /// Bytes of the whole outcome.
     pub total: u16,
-    /// A hash of the whole outcome, so that the pieces of replicas that differ are never joined. That of a decline may
-    /// also [name the shard](Piece::declined_by) that has declined.
+    /// A hash of the whole outcome, so that the pieces of replicas that differ are never joined. That of a failure may
+    /// also carry [`Marks`].
     pub digest: u64,
     /// [`Piece::LEN`] bytes, or fewer in the last piece.
     pub bytes: &'a [u8],
@@ -77,30 +107,27 @@ impl<'a> Piece<'a> {
 
     /// The pieces of an outcome of at most [`OUTCOME_MAX`] bytes.
     pub fn split(outcome: &'a [u8], is_failure: bool) -> impl Iterator<Item = Self> {
-        let digest = Self::digest_of(outcome, is_failure);
+        Self::split_with(outcome, is_failure, Self::digest_of(outcome, is_failure))
+    }
+
+    /// Like [`Piece::split`], with a digest of the caller's choice.
+    pub fn split_with(outcome: &'a [u8], is_failure: bool, digest: u64) -> impl Iterator<Item = Self> {
         let total = u16::try_from(outcome.len()).unwrap_or(u16::MAX);
         // An empty outcome has one empty piece.
         let chunks = outcome.chunks(Self::LEN).chain(outcome.is_empty().then_some(outcome));
         chunks.zip(0..).map(move |(bytes, index)| Self { is_failure, index, total, digest, bytes })
     }
 
-    fn digest_of(outcome: &[u8], is_failure: bool) -> u64 {
+    /// The hash of an outcome.
+    #[must_use]
+    pub fn digest_of(outcome: &[u8], is_failure: bool) -> u64 {
         siphasher::sip::SipHasher13::new_with_keys(is_failure.into(), 0).hash(outcome)
     }
 
-    /// This piece of a decline, with the shard that has declined. The shard travels in the digest, which an asker that
-    /// does not look for it only compares between pieces.
+    /// This piece of a failure, with marks in its digest.
     #[must_use]
-    pub const fn declined_by(self, shard: NodeId) -> Self {
-        Self { digest: self.digest ^ (shard.get() as u64 + 1), ..self }
-    }
-
-    /// The shard that the `digest` of a decline's pieces names, if any. `reason` is the whole outcome.
-    #[must_use]
-    pub fn decliner_in(digest: u64, reason: &[u8]) -> Option<NodeId> {
-        let is_failure = true;
-        let shard = (digest ^ Self::digest_of(reason, is_failure)).checked_sub(1)?;
-        u32::try_from(shard).ok().map(NodeId::new)
+    pub fn marked(self, marks: Marks) -> Self {
+        Self { digest: self.digest ^ marks.bits(), ..self }
     }
 
     /// Writes it as the bytes of a RELAY.
@@ -257,11 +284,15 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_of_a_decline_can_name_any_shard() {
+    fn the_digest_of_a_failure_can_name_any_shard_and_say_that_it_is_decided() {
         let piece = Piece::split(b"no", true).next().unwrap();
-        assert_eq!(Piece::decliner_in(piece.digest, b"no"), None);
-        for shard in [0, 7, u32::MAX].map(NodeId::new) {
-            assert_eq!(Piece::decliner_in(piece.declined_by(shard).digest, b"no"), Some(shard));
+        assert_eq!(Marks::read(piece.digest, b"no"), Marks::default());
+        for declined_by in [None, Some(0), Some(7), Some(u32::MAX)].map(|id| id.map(NodeId::new)) {
+            for is_decided in [false, true] {
+                let marks = Marks { declined_by, is_decided };
+                assert_eq!(Marks::read(piece.marked(marks).digest, b"no"), marks);
+                assert_eq!(Marks::read(piece.marked(marks).digest, b"another reason"), Marks::default());
+            }
         }
     }
 
