@@ -79,7 +79,7 @@ impl Ids {
         for (call, id) in calls.iter().zip(ids) {
             let candidates = stored.get(&id.key).map_or(&[][..], Vec::as_slice);
             let reason = self.why_taken(store, call, id, candidates, keep_results)?;
-            mutate!(ApplyIdOnce => let reason: Option<String> = None);
+            mutate!(ApplyIdOnce => let reason = None::<String>);
             if reason.is_none() {
                 self.uncommitted.insert(call.tx, id);
             }
