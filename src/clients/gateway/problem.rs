@@ -30,6 +30,8 @@ fn status_of(error: &Error) -> StatusCode {
         Code::Gone | Code::WindowExceeded | Code::PastTheEnd => StatusCode::GONE,
         Code::BeyondCut | Code::RolledBack | Code::InstanceChanged => StatusCode::GONE,
         Code::Declined | Code::Failed | Code::TxDiffers => StatusCode::UNPROCESSABLE_ENTITY,
+        // The call was abandoned for good, so no caller or proxy must take this for a failure that passes.
+        Code::Unavailable if error.participant.is_some() => StatusCode::UNPROCESSABLE_ENTITY,
         Code::Full | Code::Overloaded | Code::Backlogged => StatusCode::TOO_MANY_REQUESTS,
         _ if error.retry => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
@@ -115,7 +117,7 @@ mod tests {
             error.may_have_place = may_have_place;
             error
         };
-        let cases: [(Error, u16, &str); 20] = [
+        let cases: [(Error, u16, &str); 22] = [
             (SendError::Submit(SubmitError::Participants { got: 0, most: 64 }).into(), 400, "invalid_argument"),
             (SendError::Forbidden.into(), 403, "forbidden"),
             (OrderError::WindowExceeded.into(), 410, "window_exceeded"),
@@ -127,6 +129,8 @@ mod tests {
             (OrderError::TxDiffers.into(), 422, "tx_differs"),
             (OutcomeError::Declined("sold out".into()).into(), 422, "declined"),
             (OutcomeError::Failed("bug".into()).into(), 422, "failed"),
+            (OutcomeError::Unavailable { shard: NodeId::new(7), text: "down".into() }.into(), 422, "unavailable"),
+            (OutcomeError::Stalled("it waits for shard 7".into()).into(), 503, "timeout"),
             (SendError::Submit(SubmitError::Full).into(), 429, "full"),
             (OrderError::Overloaded(Span::millis(5)).into(), 429, "overloaded"),
             (after_timeout(SendError::Backlogged(NodeId::new(7))).into(), 429, "backlogged"),
@@ -151,6 +155,8 @@ mod tests {
         assert_eq!(changed.json()["running_instance"], "ffffffffffffffff");
         let backlogged = Problem::from(Error::from(SendError::Backlogged(NodeId::new(7))));
         assert_eq!(backlogged.json()["participant"], 7);
+        let abandoned = OutcomeError::Unavailable { shard: NodeId::new(77), text: "down".into() };
+        assert_eq!(Problem::from(Error::of_call(abandoned, None)).json()["participant"], 77);
         let overloaded = Problem::from(Error::from(OrderError::Overloaded(Span::millis(2_500))));
         assert_eq!(overloaded.retry_after(), Some(3));
     }

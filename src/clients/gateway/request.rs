@@ -61,9 +61,9 @@ impl Transaction {
             }
         };
         let (tx, token) = id_and_token(headers, seal)?;
-        // A late repeat without a token can get a second place. Only a service that is called alone copes with that.
-        let needs_token = kind == Kind::Send || participants.len() > 1;
-        if needs_token && token.is_none() {
+        // A late repeat without a token can get a second place. A service recognizes it by its id, but a send may go
+        // to any participant.
+        if kind == Kind::Send && token.is_none() {
             return Err(Problem::invalid(format_args!(
                 "a retry of this request would not be safe; get the {KEY_HEADER} from /v1/new-id before the first \
                  attempt. With a key of your own, the header {TOKEN_HEADER} is missing; get it from /v1/retry-token"
@@ -360,13 +360,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_call_to_one_participant_needs_no_token() {
+    fn only_a_send_needs_a_token() {
         let token = Seal::of("shop").write_token("79a438a57ffd58d2-1500".parse().unwrap());
         for (kind, query, needs_token, wait_for) in [
             (Kind::Send, "participants=7", true, WaitFor::Place),
             (Kind::Call, "participants=7", false, WaitFor::Result),
-            (Kind::Call, "participants=7%2C9", true, WaitFor::Result),
-            (Kind::Call, "results=all&participants=7,9", true, WaitFor::AllResults),
+            (Kind::Call, "participants=7%2C9", false, WaitFor::Result),
+            (Kind::Call, "results=all&participants=7,9", false, WaitFor::AllResults),
         ] {
             assert_eq!(parse(kind, query, &[(KEY_HEADER, "k")]).is_err(), needs_token, "{query}");
             let parsed = parse(kind, query, &[(KEY_HEADER, "k"), (TOKEN_HEADER, &token)]).unwrap();

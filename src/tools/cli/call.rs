@@ -12,7 +12,7 @@ use ordain_types::hex::Hex;
 use ordain_types::{NodeId, TxId};
 
 use crate::error::{Error, Status};
-use crate::order::{Request, explained, with_retry, without_outcome};
+use crate::order::{Request, Token, explained, with_retry, without_outcome};
 use crate::out;
 use crate::signals::Interrupt;
 
@@ -21,7 +21,7 @@ const EXAMPLES: &str = "Examples:
   ordain call --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b' --json
 
 The command prints the first participant's result. If the call times out or you press Ctrl-C, it prints a command that \
-you can run to retry the call. The retry returns the same result, and never applies the transaction twice.
+you can run to retry the call. The retry returns the same result, and a service never applies the call twice.
 
 Exit status: 0 the result was printed; 1 the call was refused, was declined by the service, or failed; 69 timed out; \
 77 permission denied for this key.";
@@ -68,15 +68,16 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
     let (connector, _) = request.target.connector()?;
     let connected = connector.connect(options);
     let mut client = connected.map_err(|error| explained(error.into(), request, tx, None))?;
-    let token = match request.token() {
+    let value = match request.token() {
         Some(token) => token,
         None => client.retry_token()?,
     };
+    let token = Token { value, is_needed: false };
     let interrupt = Interrupt::catch()?;
     SIGNALS.get_or_init(|| interrupt);
     let is_interrupted = || SIGNALS.get().is_some_and(Interrupt::is_set);
     let ask = Ask { tx, participants: ids, depth: 0, user: 0 };
-    let sent = interruptible(is_interrupted, || client.call_ask(&ask, data, Some(token)));
+    let sent = interruptible(is_interrupted, || client.call_ask(&ask, data, Some(value)));
     // With one participant it is clear who has declined.
     let declined_by = sent.as_ref().ok().and_then(|sent| sent.declined_by).filter(|_| ids.len() > 1);
     sent.map_err(CallError::Send).and_then(|sent| sent.into_result()).map_err(|error| match error {

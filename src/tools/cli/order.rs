@@ -77,7 +77,7 @@ pub(crate) struct Request {
     /// [default: a random id]
     #[arg(long, value_name = "ID", value_parser = id_and_token)]
     tx: Option<(TxId, Option<RetryToken>)>,
-    /// Prevent a retry from creating a duplicate transaction. Use the token that the first attempt printed. If you have
+    /// Prevent a retry from creating a duplicate transaction; a call to services does not need this. Use the token that the first attempt printed. If you have
     /// lost the token, pass INSTANCE-NUMBER, where INSTANCE is the cluster's instance id and NUMBER is any order number
     /// assigned before the first attempt
     #[arg(long, value_name = "TOKEN", requires = "tx")]
@@ -120,6 +120,14 @@ impl Request {
     pub(crate) fn instance(&self) -> Instance {
         self.expected.instance.or(self.token().map(RetryToken::instance)).unwrap_or(Instance::NONE)
     }
+}
+
+/// The token for the command with which the user can retry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Token {
+    pub(crate) value: RetryToken,
+    /// False for a call, since a service recognizes a repeat by its id alone.
+    pub(crate) is_needed: bool,
 }
 
 fn participants_of(text: &str) -> Result<Ids, String> {
@@ -247,13 +255,14 @@ fn connect_and_send(
     request: &Request,
     ask: &Ask<'_>,
     data: &[u8],
-) -> Result<(Client, RetryToken), Error> {
+) -> Result<(Client, Token), Error> {
     let mut client = connector.connect(options).map_err(|error| explained(error.into(), request, ask.tx, None))?;
-    let token = match request.token() {
+    let value = match request.token() {
         Some(token) => token,
         None => client.retry_token()?,
     };
-    client.try_send_with(token, ask, data).map_err(|error| explained(error, request, ask.tx, Some(token)))?;
+    let token = Token { value, is_needed: true };
+    client.try_send_with(value, ask, data).map_err(|error| explained(error, request, ask.tx, Some(token)))?;
     Ok((client, token))
 }
 
@@ -277,13 +286,7 @@ fn print(
     Ok(())
 }
 
-fn print_outcomes(
-    connector: &Connector,
-    place: &Place,
-    number: u8,
-    args: &Args,
-    token: RetryToken,
-) -> Result<(), Error> {
+fn print_outcomes(connector: &Connector, place: &Place, number: u8, args: &Args, token: Token) -> Result<(), Error> {
     let failed = |error| without_outcome(error, &args.request, place.tx, token);
     let mut outcomes = connector.outcomes(None).map_err(failed)?;
     let mut failure = None;
@@ -311,7 +314,7 @@ fn print_outcomes(
 }
 
 /// Adds the command to retry with, if that can help.
-pub(crate) fn without_outcome(error: OutcomeError, args: &Request, tx: TxId, token: RetryToken) -> Error {
+pub(crate) fn without_outcome(error: OutcomeError, args: &Request, tx: TxId, token: Token) -> Error {
     match error {
         _ if error.is_timeout() => Error::unreachable(with_retry(error, args, tx, token)),
         OutcomeError::Forbidden => Error::permission(error),
@@ -320,7 +323,7 @@ pub(crate) fn without_outcome(error: OutcomeError, args: &Request, tx: TxId, tok
 }
 
 /// Adds what to do next: which flag names the wrong instance, or the command to retry with if the outcome is unknown.
-pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Option<RetryToken>) -> Error {
+pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Option<Token>) -> Error {
     let error = match error {
         SendError::Order(error) => error,
         SendError::Submit(error) => OrderError::Submit(error),
@@ -362,8 +365,8 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
 }
 
 /// An error's text, and the command that repeats the transaction safely.
-pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
-    if args.tx.is_some() && args.token().is_none() {
+pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: Token) -> String {
+    if args.tx.is_some() && args.token().is_none() && token.is_needed {
         out::note(
             "ordain: if this was not your first attempt with this --tx, use the first attempt's --retry-token in the \
              command below. With the token shown below, the servers may miss an earlier attempt and order the \
@@ -378,7 +381,7 @@ pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: R
         }
         _ => {}
     }
-    format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token))
+    format!("{error}: {}", retry_command(std::env::args_os(), args, tx, token.value))
 }
 
 /// The command as it was typed, with the id and the token if it had none, quoted for a shell.

@@ -126,7 +126,6 @@ fn a_wrong_request_gets_its_error_and_orders_nothing() {
         (send.clone().without("Idempotency-Key"), 400, "invalid_argument"),
         (send.clone().with("Idempotency-Key", &"k".repeat(256)), 400, "invalid_argument"),
         (send.clone().without("Ordain-Retry-Token"), 400, "invalid_argument"),
-        (Request::call("7,9", "key", "no token"), 400, "invalid_argument"),
         (Request::send("7,7", "key", &token), 400, "invalid_argument"),
         (Request::send("7&depth=1", "key", &token), 400, "invalid_argument"),
         (Request::get("/v1/retry-token?fresh=1"), 400, "invalid_argument"),
@@ -201,6 +200,7 @@ fn a_call_returns_its_result_or_the_services_refusal() {
     let _one = replica::run(replica::open(&cluster, ONE, "a", &disks[0]), |account, call| match call.data {
         b"decline" => Err(Failure::Declined("sold out".into())),
         b"fail" => lacks_table(account, call),
+        b"long" => Ok(vec![b'x'; LONG_DATA_MAX]),
         _ => deposit(account, call),
     });
     let _two = replica::run(replica::open(&cluster, TWO, "a", &disks[1]), deposit);
@@ -210,8 +210,9 @@ fn a_call_returns_its_result_or_the_services_refusal() {
         assert_eq!((answer.text().as_str(), answer.header("content-type")), ("5", Some("application/octet-stream")));
         assert_eq!(gateway.insist(&Request::call("1", "no", "decline")).expect(422, "declined")["detail"], "sold out");
         gateway.insist(&Request::call("1", "bug", "fail")).expect(422, "failed");
+        assert!(gateway.insist(&Request::call("1", "long", "long")).text() == "x".repeat(LONG_DATA_MAX));
     }
-    let both = Request::call("1,2&results=all", "both", "10").with_token(&gateways[0].token());
+    let both = Request::call("1,2&results=all", "both", "10");
     for gateway in &gateways {
         let expected = json!({"results": {"1": STANDARD.encode("15"), "2": STANDARD.encode("10")}});
         assert_eq!(gateway.insist(&both).json(), expected);

@@ -39,7 +39,7 @@ enum ordain_code {
     ORDAIN_FULL = 8, /* Backpressure, or no session is open yet: nothing was sent. Collect results, and try again. */
     ORDAIN_TIMEOUT = 9, /* No answer came in time. */
     ORDAIN_UNREACHABLE = 10, /* No server answered. */
-    ORDAIN_UNAVAILABLE = 11, /* The servers cannot order at the moment. */
+    ORDAIN_UNAVAILABLE = 11, /* The servers cannot order at the moment, or a call has failed for a dead shard. */
     ORDAIN_OVERLOADED = 12, /* The servers are overloaded. */
     ORDAIN_SESSIONS_FULL = 13, /* The limit on sessions is reached. */
     ORDAIN_PARTICIPANTS_FULL = 14, /* The limit on participant ids is reached. */
@@ -98,7 +98,8 @@ typedef struct ordain_config {
 
 /* Let the data that you send and receive exceed ORDAIN_DATA_MAX, up to ORDAIN_LONG_DATA_MAX and the servers'
  * write.data_max. Without it, sending more is ORDAIN_DATA_TOO_LONG, and a subscription or reader gives
- * ORDAIN_UNSUPPORTED when its next transaction has more. */
+ * ORDAIN_UNSUPPORTED when its next transaction has more. The same goes for a call's result: without the flag, a longer
+ * one is ORDAIN_DATA_TOO_LONG with `may_have_place`, although the call has succeeded. */
 #define ORDAIN_LONG_DATA 16u
 
 /* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
@@ -194,7 +195,9 @@ int ordain_send(ordain_client *client, const ordain_request *request, const orda
 int ordain_submit(ordain_client *client, const ordain_request *request, ordain_error *error);
 
 /* Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
- * with the same id is not applied again, and gets the same result. */
+ * with the same id is not applied again, and gets the same result; it needs no retry token. ORDAIN_UNAVAILABLE
+ * without `retry` says that the call was abandoned because the error's `participant` was down: nothing was applied, and
+ * a new attempt needs a new id. */
 int ordain_call(ordain_client *client, const ordain_request *request, const ordain_result **result,
                 ordain_error *error);
 

@@ -4,7 +4,9 @@ use std::ffi::{CString, c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::WaitFor;
-use ordain_binding::ordain::{Client, DATA_MAX, PARTICIPANTS_MAX, Place, RetryId, SendError, Sent, Span, Ticket, TxId};
+use ordain_binding::ordain::{
+    Client, DATA_MAX, OutcomeError, PARTICIPANTS_MAX, Place, RetryId, SendError, Sent, Span, Ticket, TxId,
+};
 use ordain_binding::{Code, Error, Request, Result, drive};
 
 use crate::config::{COptions, Config, Settings, read_settings};
@@ -95,14 +97,30 @@ pub struct Returned {
     takes_long_data: bool,
 }
 
-/// A request's place, and a call's result.
-fn ended(sent: Sent) -> Result<(Place, Option<Vec<u8>>)> {
-    let place = sent.result?;
-    let result = sent.outcome.transpose().map_err(|error| Error::of_call(error, sent.declined_by))?;
-    Ok((place, result))
-}
-
 impl Returned {
+    /// A request's place, and a call's result.
+    fn ended(&self, sent: Sent) -> Result<(Place, Option<Vec<u8>>)> {
+        self.check_length(sent.outcome.as_ref())?;
+        let place = sent.result?;
+        let result = sent.outcome.transpose().map_err(|error| Error::of_call(error, sent.declined_by))?;
+        Ok((place, result))
+    }
+
+    /// Programs size their buffers by `ORDAIN_DATA_MAX`, so none may be handed more unasked.
+    fn check_length(&self, outcome: Option<&std::result::Result<Vec<u8>, OutcomeError>>) -> Result<()> {
+        match outcome {
+            Some(Ok(result)) if result.len() > DATA_MAX && !self.takes_long_data => {
+                let text = format_args!(
+                    "the call has succeeded, but its result has {} bytes; to receive more than {DATA_MAX}, open the \
+                     client with ORDAIN_LONG_DATA, and repeat the call with the same id",
+                    result.len()
+                );
+                Err(Error::new(Code::DataTooLong, text).undecided())
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn keep_result(&mut self, user: u64, tx: TxId, ended: Result<(Place, Option<Vec<u8>>)>) -> *const CResult {
         let mut result =
             CResult { user, tx: tx.bytes(), place: null(), error: null(), outcome: null(), outcome_len: 0 };
@@ -277,7 +295,7 @@ pub unsafe extern "C" fn ordain_call(
             let request = unsafe { request.read(returned.takes_long_data) }?;
             let sent = request.call(client)?;
             // A failure goes into `error`, and leaves no result.
-            let answer = ended(sent)?;
+            let answer = returned.ended(sent)?;
             *result = returned.keep_result(user, request.tx, Ok(answer));
             Ok(())
         })
@@ -325,7 +343,10 @@ pub extern "C" fn ordain_drain(
             *failed = returned
                 .drained
                 .iter()
-                .filter(|sent| sent.result.is_err() || matches!(sent.outcome, Some(Err(_))))
+                .filter(|sent| {
+                    let is_too_long = returned.check_length(sent.outcome.as_ref()).is_err();
+                    sent.result.is_err() || matches!(sent.outcome, Some(Err(_))) || is_too_long
+                })
                 .count();
             Ok(())
         })
@@ -343,7 +364,7 @@ pub extern "C" fn ordain_next_result(
         let client = required(client, "client")?;
         client.with(|client, returned| {
             let Some(sent) = returned.drained.pop_front().or_else(|| client.next_sent()) else { return Ok(()) };
-            *result = returned.keep_result(sent.user, sent.tx, ended(sent));
+            *result = returned.keep_result(sent.user, sent.tx, returned.ended(sent));
             Ok(())
         })
     })
@@ -419,3 +440,18 @@ pub unsafe extern "C" fn ordain_client_interrupt(client: *const CClient) {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_client_close(_: Option<Box<CClient>>) {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_result_is_handed_only_to_a_program_that_takes_long_data() {
+        let check = |takes_long_data, len| {
+            Returned { takes_long_data, ..Returned::default() }.check_length(Some(&Ok(vec![0; len])))
+        };
+        assert_eq!((check(false, DATA_MAX), check(true, 64_000)), (Ok(()), Ok(())));
+        let error = check(false, DATA_MAX + 1).unwrap_err();
+        assert!(error.code == Code::DataTooLong && error.may_have_place && error.text.contains("ORDAIN_LONG_DATA"));
+    }
+}

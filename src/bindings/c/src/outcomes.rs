@@ -53,6 +53,14 @@ pub struct Returned {
 
 impl Returned {
     fn check_length(&self, outcome: Vec<u8>) -> Result<Vec<u8>> {
+        if outcome.len() > OUTCOME_MAX {
+            let text = format_args!(
+                "the result has {} bytes, but an ordain_outcome holds only {OUTCOME_MAX}; to get it, repeat the call \
+                 with the same id, on a client with ORDAIN_LONG_DATA",
+                outcome.len()
+            );
+            return Err(Error::new(Code::DataTooLong, text).undecided());
+        }
         if self.takes_long || outcome.len() <= SHORT_MAX {
             return Ok(outcome);
         }
@@ -236,3 +244,15 @@ pub unsafe extern "C" fn ordain_outcomes_interrupt(outcomes: *const COutcomes) {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn ordain_outcomes_close(_: Option<Box<COutcomes>>) {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_that_exceeds_the_array_is_an_error() {
+        let returned = Returned { takes_long: true, ..Returned::default() };
+        assert_eq!(returned.check_length(vec![7; OUTCOME_MAX]), Ok(vec![7; OUTCOME_MAX]));
+        assert_eq!(returned.check_length(vec![7; OUTCOME_MAX + 1]).unwrap_err().code, Code::DataTooLong);
+    }
+}

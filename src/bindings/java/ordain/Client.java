@@ -197,7 +197,7 @@ public final class Client implements AutoCloseable {
 
     /**
      * Orders a transaction, and waits for the result that its first participant gives, all within the timeout. A repeat
-     * with the same id is not applied again, and returns the same result.
+     * with the same id is not applied again, and returns the same result. It needs no retry token.
      */
     public byte[] call(Request request) {
         return awaitResult(request, WaitFor.RESULT);

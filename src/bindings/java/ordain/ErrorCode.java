@@ -22,7 +22,10 @@ public enum ErrorCode {
     TIMEOUT,
     /** No server answered. */
     UNREACHABLE,
-    /** The servers cannot order at the moment. */
+    /**
+     * The servers cannot order at the moment. With {@link OrdainException#participant}, a call was abandoned because
+     * that shard was down: nothing was applied, and a new attempt needs a new id.
+     */
     UNAVAILABLE,
     /** The servers are overloaded. */
     OVERLOADED,

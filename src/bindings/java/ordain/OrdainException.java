@@ -13,7 +13,7 @@ public final class OrdainException extends RuntimeException {
     private final boolean mayHavePlace;
     /** Whether the call may succeed later. */
     private final boolean retry;
-    /** The participant that is backlogged or has declined, or -1. */
+    /** The participant that is backlogged, has declined or was unavailable, or -1. */
     private final long participant;
     /** The numbers that its message names. Null if it was serialized without them. */
     final HashMap<String, Long> facts = new HashMap<>();
@@ -75,6 +75,7 @@ public final class OrdainException extends RuntimeException {
      * For {@link ErrorCode#BACKLOGGED} and {@link ErrorCode#DATA_TOO_LONG}, the participant whose backlog is the
      * reason.
      * For {@link ErrorCode#DECLINED}, the shard whose function has declined the call, if that is known.
+     * For {@link ErrorCode#UNAVAILABLE}, the shard whose absence has failed the call.
      */
     public OptionalLong participant() {
         return participant < 0 ? OptionalLong.empty() : OptionalLong.of(participant);

@@ -83,6 +83,32 @@ public final class ServiceTest {
         }
     }
 
+    /** Starts a replica that answers each call with its payload. */
+    private static Thread echo(long shard) throws Exception {
+        var db = DriverManager.getConnection("jdbc:sqlite::memory:");
+        var replica = new Thread(() -> Service.serve(CONFIG, shard, "a", db, (open, call) -> call.data()));
+        replica.start();
+        return replica;
+    }
+
+    private static void resultsAreLongAndATimeoutNamesTheShardThatIsDown() throws Exception {
+        long[] both = {15, 77};
+        Thread first = echo(15);
+        Thread second = echo(77);
+        try (var client = Client.connect(CONFIG);
+                var hasty = Client.connect(CONFIG.withTimeout(Duration.ofSeconds(5)))) {
+            String longest = "0123456789".repeat(6_400);
+            returns(longest, client.call(UUID.randomUUID(), both, longest.getBytes()));
+            returns(longest, client.callAll(UUID.randomUUID(), both, longest.getBytes()).get(77L));
+            second.interrupt();
+            second.join();
+            fails(ErrorCode.TIMEOUT, "77", hasty.callAsync(new Request(UUID.randomUUID(), both, new byte[1])));
+        } finally {
+            first.interrupt();
+            second.interrupt();
+        }
+    }
+
     private static void shardsPassAPrice() throws Exception {
         long[] both = {13, 14};
         var shards = new java.util.ArrayList<Thread>();
@@ -251,6 +277,7 @@ public final class ServiceTest {
         }
         verdictsCross();
         shardsPassAPrice();
+        resultsAreLongAndATimeoutNamesTheShardThatIsDown();
         replicaStaysBehindAStandby();
         callsByHand();
         freshReads();

@@ -10,6 +10,7 @@ use std::collections::hash_map::Entry;
 use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::data::relay::{Asker, Piece, Relay, Subject, Verb};
+use ordain_wire::history::Landmark;
 
 use super::error::OutcomeError;
 use super::id_map::IdMap;
@@ -18,7 +19,7 @@ use super::joins::{Joins, Window};
 use super::limits::{OPEN_MAX, PAUSE_MIN};
 use super::pieces::{Answer, Pieces};
 use super::question_table::QuestionTable;
-use super::responder::EXPIRED;
+use super::responder::{EXPIRED, role};
 use super::tags::Tags;
 use super::ticket::Ticket;
 use super::watch::Watches;
@@ -209,6 +210,13 @@ impl Questions {
     ) -> Result<u32, OutcomeError> {
         let open = self.prepare(ticket, participant, number, deadline)?;
         Ok(self.table.add(open, AT_ONCE))
+    }
+
+    /// Opens a question whether a participant is a service, whose result [`role::is_service`] reads.
+    pub(crate) fn ask_if_service(&mut self, participant: NodeId, deadline: LocalTime) -> Result<u32, OutcomeError> {
+        let ticket =
+            Ticket { landmark: Landmark::NONE, sender: None, participants: [participant].into_iter().collect() };
+        self.ask(ticket, participant, role::NUMBER, deadline)
     }
 
     /// Makes a new question, if it is valid and there is space for it.
@@ -452,6 +460,7 @@ impl Questions {
             self.sent_in_burst = 0;
         }
         let pause_max = self.pause_max();
+        let first_pause = self.first_pause();
         // Each round ends a question, or sends it and sets its timer. `question_due` keeps the limit of a burst.
         while self.question_due() <= now {
             let Some((_, id)) = self.table.next_due() else { break };
@@ -466,6 +475,8 @@ impl Questions {
                 continue;
             }
             if !self.joins.needs_repeat(id) {
+                // Pages are coming, so a loss among them is worth a quick repeat.
+                open.pause = first_pause;
                 let due = now.plus(open.pause).min(open.deadline);
                 self.table.postpone_next(due);
                 continue;

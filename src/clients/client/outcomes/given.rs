@@ -57,13 +57,14 @@ impl Given {
         Self { ticket: ticket.clone(), bytes: bytes.to_vec(), failure, label, is_sent: false }
     }
 
-    pub(super) const fn is_long(&self) -> bool {
+    const fn is_long(&self) -> bool {
         self.label.is_some()
     }
 
-    pub(super) fn send(&self, to: Recipient, outbox: &mut Outbox) {
+    /// `page` is the page of a long result that was requested, if any.
+    pub(super) fn send(&self, to: Recipient, page: Option<usize>, outbox: &mut Outbox) {
         if let Some(label) = self.label {
-            self.send_pages(label, to, outbox);
+            self.send_pages(label, to, page, outbox);
         } else if self.failure.is_none() && self.bytes.len() <= BYTES_MAX {
             to.send(Verb::Outcome, &self.bytes, outbox);
         } else {
@@ -73,11 +74,11 @@ impl Given {
         }
     }
 
-    fn send_pages(&self, label: Label, to: Recipient, outbox: &mut Outbox) {
+    fn send_pages(&self, label: Label, to: Recipient, requested: Option<usize>, outbox: &mut Outbox) {
         let pieces = |page| label.pieces(&self.bytes, page);
         let last_eager = label.last_eager_page();
-        match pages::page_of(to.subject.number) {
-            Some(page) if page < label.pages() => to.send_pieces(to.subject.number, pieces(page), outbox),
+        match requested {
+            Some(page) if page < label.pages() => to.send_pieces(pages::number_of(page), pieces(page), outbox),
             // The asker joins the longer result of a replica that differs.
             Some(_) => {}
             None if !self.is_sent && outbox.backlog() < EAGER_BACKLOG_MAX => {

@@ -1,7 +1,8 @@
 //! Joins the pages of an asker's long results, and requests those that are missing (R-OUTCOME).
 //!
 //! A *window* is a request for up to [`WINDOW_PAGES`] missing pages. The last piece of its last page ends it, and the
-//! join then queues for the next. If that piece is lost, the question's own repeat brings one that restarts the join.
+//! join then queues for the next. If that piece is lost, the question's timer ends the window. If no piece comes at all,
+//! the question is repeated, and its answer restarts the join.
 //! **Why a queue.** Thousands of long results at once would overflow the servers' rings and the socket's buffer.
 //! **Limits**: [`WINDOWS_MAX`] windows at a time, and [`BYTES_MAX`] of partial results. Further results are ignored,
 //! and their questions are repeated.
@@ -116,7 +117,13 @@ impl Joins {
         let Some(join) = self.all.get_mut(&question) else { return true };
         join.silent_repeats += 1;
         match join.silent_repeats {
-            1 => return false,
+            // The end of its window may have been lost.
+            1 => {
+                if join.phase != Phase::Queued {
+                    self.set_phase(question, Phase::Queued);
+                }
+                return false;
+            }
             // A silent participant must not hold up the results of others.
             ..=SILENT_REPEATS_MAX => self.set_phase(question, Phase::Asked),
             _ => drop(self.remove(question)),

@@ -26,6 +26,28 @@ const WAITER_TTL: Span = Span::secs(3);
 /// the asker that the transaction has had no effect.
 pub(super) const EXPIRED: Verb = Verb::Watched;
 
+/// The question whether a participant is a service. It names no transaction, and the responder answers it by itself.
+pub(crate) mod role {
+    use ordain_wire::data::relay::Subject;
+    use ordain_wire::history::Landmark;
+
+    use super::OutcomeError;
+
+    pub(in crate::outcomes) const NUMBER: u8 = u8::MAX;
+
+    pub(super) fn is_asked_by(subject: Subject) -> bool {
+        subject.landmark == Landmark::NONE && subject.number == NUMBER
+    }
+
+    pub(super) fn answer(is_service: bool) -> [u8; 1] {
+        [is_service.into()]
+    }
+
+    pub(crate) fn is_service(outcome: Result<Vec<u8>, OutcomeError>) -> bool {
+        outcome.is_ok_and(|bytes| bytes == answer(true))
+    }
+}
+
 /// Somebody waits for an outcome that is not in the responder's memory. If the program has stored it, it gives it
 /// again. If not, it does nothing: a question often comes before its transaction is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +83,8 @@ impl<'a> Reply<'a> {
 #[derive(Debug)]
 struct Waiter {
     to: Recipient,
+    /// The page of the result that it has requested last, if any.
+    page: Option<usize>,
     readable: Option<NodeId>,
     expires: LocalTime,
 }
@@ -68,7 +92,7 @@ struct Waiter {
 impl Waiter {
     fn answer(&self, given: &mut Given, outbox: &mut Outbox) {
         if given.ticket.admits(self.to.asker.principal, self.readable) {
-            given.send(self.to, outbox);
+            given.send(self.to, self.page, outbox);
         } else {
             self.to.send(Verb::Forbidden, &[], outbox);
         }
@@ -108,6 +132,11 @@ impl Responder {
         self.watchers = Watchers::default();
         self.waiters.clear();
         self.questions.clear();
+    }
+
+    /// Only a service's replica answers for one instance.
+    const fn is_service(&self) -> bool {
+        self.instance.is_some()
     }
 
     pub(super) fn answers(&self, instance: Instance) -> bool {
@@ -166,7 +195,7 @@ impl Responder {
         }
         if let Some((server, asker)) = watcher {
             let subject = Subject { participant: self.id, landmark: given.ticket.landmark, number: key.number };
-            given.send(Recipient { server, asker, subject }, outbox);
+            given.send(Recipient { server, asker, subject }, None, outbox);
         }
     }
 
@@ -197,24 +226,21 @@ impl Responder {
     pub(super) fn on_question(&mut self, now: LocalTime, server: ServerId, question: &Relay<'_>, outbox: &mut Outbox) {
         // In `bytes`, the server names a participant that the asker may read, if there is one.
         let Relay { mut subject, asker, bytes, .. } = *question;
-        let readable = Participants::new(bytes).get(0);
-        let waiter_for =
-            |subject| Waiter { to: Recipient { server, asker, subject }, readable, expires: now.plus(WAITER_TTL) };
-        if pages::page_of(subject.number).is_some() {
-            if let Some(result) = self.given.get_mut(Key::new(subject.landmark, 0)).filter(|given| given.is_long()) {
-                waiter_for(subject).answer(result, outbox);
-                return;
-            }
-            // Only a service answers for one instance. It has no outcome but the result, from which all pages come.
-            if self.instance.is_some() {
-                subject.number = 0;
-            }
+        if role::is_asked_by(subject) {
+            Recipient { server, asker, subject }.send(Verb::Outcome, &role::answer(self.is_service()), outbox);
+            return;
         }
-        let waiter = waiter_for(subject);
+        let readable = Participants::new(bytes).get(0);
+        // A service has no outcome but the result, from which all pages come.
+        let page = pages::page_of(subject.number).filter(|_| self.is_service());
+        if page.is_some() {
+            subject.number = 0;
+        }
+        let waiter = Waiter { to: Recipient { server, asker, subject }, page, readable, expires: now.plus(WAITER_TTL) };
         let key = Key::new(subject.landmark, subject.number);
         if let Some(given) = self.given.get_mut(key) {
             // The earlier answer may have been lost with its batch, so batching pauses.
-            if given.is_sent {
+            if given.is_sent && page.is_none() {
                 outbox.note_repeat(now);
             }
             waiter.answer(given, outbox);

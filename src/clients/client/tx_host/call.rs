@@ -19,6 +19,7 @@ use super::retry_id::SendId;
 use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::pieces::Answer;
+use crate::outcomes::responder::role;
 use crate::outcomes::sides::Sides;
 
 /// Why a call returned no result.
@@ -26,8 +27,9 @@ use crate::outcomes::sides::Sides;
 pub enum CallError {
     /// The transaction got no place in time. [`SendError::is_undecided`] says whether it may have one.
     Send(SendError),
-    /// The transaction has a place. After [`OutcomeError::Declined`] or [`OutcomeError::Failed`] it has had no effect
-    /// at that participant. After a timeout, call again with the same id.
+    /// The transaction has a place. After [`OutcomeError::Declined`], [`OutcomeError::Failed`] or
+    /// [`OutcomeError::Unavailable`] it has had no effect at any service. After [a timeout](OutcomeError::is_timeout),
+    /// call again with the same id.
     Outcome(OutcomeError),
 }
 
@@ -86,8 +88,8 @@ impl Call {
 /// `docs/develop/services.md` is the guide.
 impl Client {
     /// Orders a transaction, and returns the result that its first participant gives, all within
-    /// [`Options::timeout`](crate::Options::timeout). A service applies an id once for as long as it keeps results, and
-    /// a repeat returns the first result. Take the id from [`Client::new_id`].
+    /// [`Options::timeout`](crate::Options::timeout). A service never applies an id twice, so a call needs no retry
+    /// token. A repeat returns the first result, or [`OutcomeError::Expired`] once the service has deleted that.
     ///
     /// # Errors
     /// If the transaction got no place, if the participant declined it or failed, or if its result did not come in
@@ -98,7 +100,7 @@ impl Client {
     }
 
     /// Like [`Client::call`], with the token from before the transaction's first attempt ([`Client::retry_token`]).
-    /// With it, another client can repeat the call after a crash.
+    /// Services do not need it. It keeps any other participant from getting a late repeat as a second transaction.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -115,8 +117,8 @@ impl Client {
     /// Like [`Client::call`], but returns the result of each participant.
     ///
     /// # Errors
-    /// As [`Client::call`], for the first participant in the list that gives no result. Unless they all
-    /// [commit together](crate::Service::together), the call may have taken effect at the others.
+    /// As [`Client::call`], for the first participant in the list that gives no result. A call takes effect at all of
+    /// its services or at none, but any other participant fails only for itself.
     pub fn call_all(
         &mut self,
         id: impl SendId,
@@ -175,6 +177,7 @@ impl Client {
             results,
         };
         self.results.calls.all.insert(handle, call);
+        self.machine.mark_as_call(handle);
     }
 
     /// Asks for the results of the calls that have got their places, and ends those that have their results.
@@ -195,6 +198,7 @@ impl Client {
     fn ask_for_results(&mut self, now: LocalTime) {
         let Some(sides) = self.sides.as_deref_mut() else { return };
         let results = &mut self.results;
+        results.calls.late.ask(now, &mut self.machine, sides);
         for mut ended in std::mem::take(&mut results.calls.sent) {
             let sent = &mut ended.sent;
             if let Ok(place) = &sent.result
@@ -225,7 +229,10 @@ impl Client {
         let results = &mut self.results;
         sides.questions.poll(now, &mut sides.outbox);
         while let Some((id, Answer { outcome, declined_by })) = sides.questions.table.collect_next() {
-            let Some(ended) = results.calls.asked.remove(&id) else { continue };
+            let Some(ended) = results.calls.asked.remove(&id) else {
+                results.calls.late.on_answer(id, role::is_service(outcome), &mut self.machine);
+                continue;
+            };
             let call = results.calls.all.get_mut(&ended.sent.handle);
             let next = match (call, &ended.sent.result, outcome) {
                 (Some(call), Ok(place), Ok(result)) => call.on_result(place, result, sides),

@@ -194,7 +194,8 @@ impl fmt::Display for OrderError {
                 f,
                 "the servers can no longer tell whether the transaction was ordered, usually because the first attempt \
                  was too long ago. Another possible cause is that the client's key has lost write access since that \
-                 attempt. Check whether the participants have received the transaction"
+                 attempt. Check whether the participants have received the transaction. If it is a call that names \
+                 only services, you can also repeat it while each of them has a running replica"
             ),
             Self::SessionUnknown => {
                 write!(

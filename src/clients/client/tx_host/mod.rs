@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `client`, `options` | [`Client`] and its [`Options`] |
 //! | `call`, `open_calls`, `all_results` | transactions whose result is awaited too |
+//! | `late_calls` | calls whose ids the servers have forgotten |
 //! | `caller` | the same for a program with sockets of its own, such as the load generator |
 //! | `async_client` | [`AsyncClient`]: a thread that drives a `Client` for async tasks |
 //! | `send`, `send_error` | transactions with data, and [`SendError`] |
@@ -26,6 +27,7 @@ pub(crate) mod client;
 mod close;
 pub(crate) mod error;
 mod forward;
+mod late_calls;
 mod open_calls;
 pub(crate) mod options;
 pub(crate) mod place;

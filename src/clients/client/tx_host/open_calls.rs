@@ -5,6 +5,7 @@ use ordain_session::sans_io::Handle;
 use ordain_types::LocalTime;
 
 use super::all_results::AllResults;
+use super::late_calls::LateCalls;
 use super::place::Sent;
 use crate::outcomes::id_map::IdMap;
 
@@ -45,6 +46,7 @@ pub(super) struct Calls {
     pub(super) sent: Vec<Box<Ended>>,
     /// Those that wait for their results, by question.
     pub(super) asked: IdMap<u32, Box<Ended>>,
+    pub(super) late: LateCalls,
 }
 
 impl Calls {

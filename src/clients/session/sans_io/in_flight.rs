@@ -173,6 +173,19 @@ pub(super) enum Expiry {
     NotExpired,
 }
 
+/// Whether a request may get a second place, if the servers can no longer tell that it has none (`idempotency`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum SecondPlace {
+    /// It is no call, names a participant that is no service, or has had its chance.
+    #[default]
+    Never,
+    /// It is a call.
+    IfAllAreServices,
+    /// The program is finding that out.
+    Asked,
+    Allowed,
+}
+
 /// A request. It begins a cache line, or its last bytes could lie in one more line than [`Pool::warm`] loads.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
@@ -187,6 +200,7 @@ pub(super) struct InFlight {
     /// The caller has given it a token, so it may be the retry of an earlier call.
     pub(super) has_given_token: bool,
     pub(super) expiry: Expiry,
+    pub(super) second_place: SecondPlace,
     /// A server could not tell whether it has a place, because of a gap in its archive.
     pub(super) has_met_gap: bool,
     /// Its token has got a later landmark, which no attempt has named yet. So no answer counts.

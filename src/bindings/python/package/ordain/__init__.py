@@ -18,6 +18,7 @@ from ._errors import (
     OutOfTurnError,
     PositionError,
     RefusedError,
+    ShardUnavailableError,
     StoreError,
     UnavailableError,
 )
@@ -64,6 +65,7 @@ __all__ = [
     "RefusedError",
     "Registry",
     "Reply",
+    "ShardUnavailableError",
     "StoreError",
     "Subscription",
     "Transaction",

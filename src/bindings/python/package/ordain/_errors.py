@@ -16,7 +16,8 @@ class OrdainError(Exception):
     """The same call may succeed later. Retry a transaction with the same id, participants and data."""
     participant: int | None = None
     """The participant whose backlog is full, or too small for the data; None if that is the whole order's. For
-    `DeclinedError`, the shard whose function has declined the call; None if that is not known."""
+    `DeclinedError`, the shard whose function has declined the call; None if that is not known. For
+    `ShardUnavailableError`, the shard that was down."""
     cut: int | None = None
     """After a restore, the last order number that it has kept."""
     instance: int | None = None
@@ -48,7 +49,7 @@ class OrdainTimeoutError(OrdainError, TimeoutError):
 
 
 class UnavailableError(OrdainError):
-    """The servers are unreachable, overloaded or without a quorum. Nothing was ordered."""
+    """The servers are unreachable, overloaded or without a quorum, so nothing was ordered. Or a shard is down."""
 
 
 class RefusedError(OrdainError):
@@ -87,6 +88,13 @@ class DeclinedError(FailedError):
     """The service has declined the call. `str(error)` is exactly the text that its function gave to `Declined`.
 
     `participant` is the shard that has declined it.
+    """
+
+
+class ShardUnavailableError(FailedError, UnavailableError):
+    """The call was abandoned because the shard `participant` was down. Its `name` is `unavailable`.
+
+    Nothing was applied. A retry gets the same answer, so a new attempt needs a new id.
     """
 
 
@@ -130,7 +138,8 @@ def make(
     facts: Iterable[tuple[str, int]] = (),
 ) -> OrdainError:
     """The exception for an error of the native module."""
-    error = _CLASSES.get(name, OrdainError)(text)
+    names_shard = name == "unavailable" and participant is not None
+    error = ShardUnavailableError(text) if names_shard else _CLASSES.get(name, OrdainError)(text)
     error.code = code
     error.name = name
     error.participant = participant

@@ -169,7 +169,7 @@ impl Machine {
     }
 
     /// The cut at which a transaction with this token may have been lost.
-    fn cut_for(&self, token: RetryToken) -> Option<Cut> {
+    pub(super) fn cut_for(&self, token: RetryToken) -> Option<Cut> {
         self.ancestry.first_loss(token.instance(), token.order())
     }
 

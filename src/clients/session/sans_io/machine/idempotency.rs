@@ -6,9 +6,10 @@
 //! busy client learns numbers from its answers. One that has learnt none for
 //! `FRESH` first probes all servers with an OPEN, which costs them no memory,
 //! and sends no request until one replies. The local clock decides only when to probe.
-//! **Invariants.** A request's number never changes.
+//! **Invariants.** A request's number never changes, except that of a *late call*: one that the servers refuse because
+//! they have forgotten too much. If its participants all recognize a repeat themselves, it goes on with a recent number.
 
-use ordain_types::{LocalTime, OrderNo, ServerId, ServerSet};
+use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
 
@@ -16,8 +17,12 @@ use super::Machine;
 use crate::channel::CLEAR_TTL;
 use crate::retry_token::RetryToken;
 use crate::sans_io::backoff::{LEVELS, backoff};
+use crate::sans_io::in_flight::{InFlight, Queue, SecondPlace};
 use crate::sans_io::latest_order::{AWAITED, NO_SESSION, Probe};
 use crate::sans_io::types::{Ask, Handle, SubmitError};
+
+/// How soon a late call is sent again while its participants are asked. The servers then repeat their refusal.
+const LATE_CALL_PAUSE: Span = Span::millis(20);
 
 impl Machine {
     /// A token for a transaction that has not been attempted yet. `None` while the client asks the servers for one:
@@ -57,6 +62,106 @@ impl Machine {
             self.pool.set_token(handle.slot, token);
         }
         Ok(handle)
+    }
+
+    /// Notes that a request which was just submitted is a call. If the servers refuse it as too late,
+    /// [`Machine::next_late_call`] returns it.
+    #[inline]
+    pub fn mark_as_call(&mut self, handle: Handle) {
+        if let Some(flight) = self.flight_of(handle) {
+            flight.second_place = SecondPlace::IfAllAreServices;
+        }
+    }
+
+    /// A call that the servers have refused as too late, with its participants. It stays in flight until
+    /// [`Machine::settle_late_call`], or its timeout.
+    #[inline]
+    pub fn next_late_call(&mut self) -> Option<(Handle, Vec<NodeId>)> {
+        while let Some(handle) = self.late_calls.pop() {
+            if self.flight_of(handle).is_some() {
+                return Some((handle, Participants::new(self.pool.participants(handle.slot)).iter().collect()));
+            }
+        }
+        None
+    }
+
+    /// Lets a late call go on if all of its participants are services. Otherwise it ends with the servers' refusal.
+    pub fn settle_late_call(&mut self, handle: Handle, are_all_services: bool) {
+        if let Some(flight) = self.flight_of(handle).filter(|flight| flight.second_place == SecondPlace::Asked) {
+            flight.second_place = if are_all_services { SecondPlace::Allowed } else { SecondPlace::Never };
+        }
+    }
+
+    fn flight_of(&mut self, handle: Handle) -> Option<&mut InFlight> {
+        let flight = self.pool.get_mut(handle.slot);
+        (flight.generation == handle.generation && flight.queue != Queue::Nowhere).then_some(flight)
+    }
+
+    /// Handles a `window_exceeded` that tells of no lost history. Returns whether the request stays in flight.
+    #[cold]
+    pub(super) fn keeps_late_call(&mut self, now: LocalTime, server: ServerId, slot: u32) -> bool {
+        let Some(token) = self.token_of_late_call(slot) else { return false };
+        let flight = *self.pool.get(slot);
+        if self.is_follower(slot) {
+            // It is sent again, and refused again, once it is the oldest.
+            self.hold_from(slot);
+            return true;
+        }
+        if flight.second_place == SecondPlace::IfAllAreServices {
+            self.pool.get_mut(slot).second_place = SecondPlace::Asked;
+            self.late_calls.push(Handle { slot, generation: flight.generation });
+        }
+        let is_recent = self.ensure_recent(now);
+        if flight.second_place != SecondPlace::Allowed || !is_recent {
+            self.retry_after_refusal(now, server, slot, LATE_CALL_PAUSE);
+            return true;
+        }
+        if self.latest.last <= token.order() {
+            // The token's age is not the reason for the refusal. It may be from before a rollback.
+            return false;
+        }
+        self.renew_since(slot, token);
+        if self.order.is_on {
+            self.renew_followers(slot);
+            // The refusal has put all later numbers of this chain out of turn.
+            self.order.is_broken = true;
+            self.order.due = Some(now);
+        }
+        self.retry_with_new_number(slot);
+        true
+    }
+
+    /// The token of a call that may go on without it. A program must hear if a restore may have lost its call.
+    fn token_of_late_call(&self, slot: u32) -> Option<RetryToken> {
+        let flight = self.pool.get(slot);
+        let token = self.pool.token(slot).or(flight.since.map(|since| self.token_since(since)))?;
+        let may_be_lost = self.before_loss.is_some() || self.cut_for(token).is_some();
+        (flight.second_place != SecondPlace::Never && !may_be_lost).then_some(token)
+    }
+
+    /// Gives a late call the latest number. It keeps its token, so that the servers still check that one's landmark.
+    fn renew_since(&mut self, slot: u32, token: RetryToken) {
+        self.pool.set_token(slot, token);
+        let flight = self.pool.get_mut(slot);
+        flight.since = Some(self.latest.last);
+        flight.second_place = SecondPlace::Never;
+        // If the call times out now, that refusal is not the reason.
+        flight.last_refusal = None;
+    }
+
+    /// Renews the calls behind `head` that name only its participants. Each would otherwise be refused in its turn.
+    fn renew_followers(&mut self, head: u32) {
+        let services: Vec<_> = Participants::new(self.pool.participants(head)).iter().collect();
+        let mut next = self.pool.ages.after(head);
+        while let Some(slot) = next {
+            next = self.pool.ages.after(slot);
+            let names_only_those =
+                Participants::new(self.pool.participants(slot)).iter().all(|id| services.contains(&id));
+            let old_token = self.token_of_late_call(slot).filter(|token| token.order() < self.latest.last);
+            if names_only_those && let Some(token) = old_token {
+                self.renew_since(slot, token);
+            }
+        }
     }
 
     /// Whether to probe the servers before a request that brings its own token, and so needs no recent order number.

@@ -111,6 +111,8 @@ pub struct Machine {
     open_refused: Option<RefusalDetails>,
     /// See [`Machine::take_left_at_gap`].
     left_at_gap: Option<TxId>,
+    /// See [`Machine::next_late_call`]. A call is added only once.
+    late_calls: Vec<Handle>,
     /// The latest refusal of a session, by server.
     refusals: [Option<RefusedSession>; SERVERS_MAX],
     /// Waiting for an answer: by the server asked last, and level of backoff, or
@@ -200,6 +202,7 @@ impl Machine {
             open_attempts: 0,
             open_refused: None,
             left_at_gap: None,
+            late_calls: Vec::new(),
             refusals: [None; SERVERS_MAX],
             waits_used: [0; SERVERS_MAX],
             wait: [[List::EMPTY; WAITS]; SERVERS_MAX],

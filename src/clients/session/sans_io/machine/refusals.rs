@@ -205,6 +205,10 @@ impl Machine {
         if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
             self.on_rollback(self.latest.landmark);
         }
+        let tells_of_loss = matches!(refused.detail, Refused::BEYOND_CUT | Refused::ROLLED_BACK);
+        if !tells_of_loss && self.keeps_late_call(now, server, slot) {
+            return;
+        }
         // A detail tells of a restore or a rollback, which the program must deal with first.
         if refused.detail == 0 && self.has_followers_to_ask_about(slot) {
             return self.begin_questions(now, server, slot);
@@ -320,7 +324,7 @@ impl Machine {
     }
 
     /// Schedules the next attempt, unless the request has stopped waiting for the server that refused it.
-    fn retry_after_refusal(&mut self, now: LocalTime, server: ServerId, slot: u32, wait: Span) {
+    pub(super) fn retry_after_refusal(&mut self, now: LocalTime, server: ServerId, slot: u32, wait: Span) {
         let flight = self.pool.get(slot);
         if flight.asked != server {
             return;
@@ -387,7 +391,7 @@ impl Machine {
     }
 
     /// Takes a request out of its session, in which it can get no place, to wait for another number.
-    fn retry_with_new_number(&mut self, slot: u32) {
+    pub(super) fn retry_with_new_number(&mut self, slot: u32) {
         self.pool.get_mut(slot).moves += 1;
         if self.order.is_on {
             self.evict_all(slot);

@@ -3,8 +3,13 @@ use ordain_types::{Instance, LocalTime, NodeId, Principal, ServerId, Span, Times
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Asker, Relay, Verb};
 
+use super::responder::Reply;
 use super::sides::Sides;
-use super::{OutcomeError, Ticket};
+use super::{OutcomeError, Question, Ticket};
+
+mod late_results;
+mod long_results;
+mod with_servers;
 
 const ID: NodeId = NodeId::new(7);
 const SENDER: u64 = 5;
@@ -23,7 +28,7 @@ fn at(ms: u64) -> LocalTime {
 }
 
 /// Passes on the messages that `arrives` lets through, from a process with this nonce. Returns the verbs of all.
-fn pass(now: LocalTime, from: (&mut Sides, u64), to: &mut Sides, arrives: Arrives) -> Vec<Verb> {
+fn pass(now: LocalTime, from: (&mut Sides, u64), to: &mut Sides, arrives: impl FnMut(usize) -> bool) -> Vec<Verb> {
     pass_in(OLD, now, from, to, arrives)
 }
 
@@ -32,7 +37,7 @@ fn pass_in(
     now: LocalTime,
     (from, nonce): (&mut Sides, u64),
     to: &mut Sides,
-    arrives: Arrives,
+    mut arrives: impl FnMut(usize) -> bool,
 ) -> Vec<Verb> {
     from.questions.poll(now, &mut from.outbox);
     let mut verbs = Vec::new();
@@ -48,8 +53,26 @@ fn pass_in(
 }
 
 fn give(responder: &mut Sides, now: LocalTime, order: u64, outcome: Result<&[u8], &str>) {
-    let reply = super::responder::Reply { outcome, declined_by: None, is_decided: false };
+    let reply = Reply { outcome, declined_by: None, is_decided: false };
     responder.responder.as_mut().unwrap().give(now, &ticket(order), 0, reply, &mut responder.outbox).unwrap();
+}
+
+/// A responder as a service's replica has it.
+fn service(id: NodeId) -> Sides {
+    let mut replica = Sides::new(1, Some(id));
+    replica.responder.as_mut().unwrap().answer_only(OLD);
+    replica
+}
+
+/// Takes what a responder asks of its program.
+fn questions(responder: &mut Sides) -> Vec<Question> {
+    std::mem::take(&mut responder.responder.as_mut().unwrap().questions).into_iter().collect()
+}
+
+fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    fastrand::Rng::with_seed(seed).fill(&mut bytes);
+    bytes
 }
 
 fn call(caller: &mut Sides, now: LocalTime, order: u64) -> u32 {
