@@ -77,9 +77,9 @@ pub(crate) struct Request {
     /// [default: a random id]
     #[arg(long, value_name = "ID", value_parser = id_and_token)]
     tx: Option<(TxId, Option<RetryToken>)>,
-    /// Prevent a retry from creating a duplicate transaction; a call to services does not need this. Use the token that the first attempt printed. If you have
-    /// lost the token, pass INSTANCE-NUMBER, where INSTANCE is the cluster's instance id and NUMBER is any order number
-    /// assigned before the first attempt
+    /// Prevent a retry from creating a duplicate transaction; a call to services does not need this. Use the token that
+    /// the first attempt printed. If you have lost the token, pass INSTANCE-NUMBER, where INSTANCE is the cluster's
+    /// instance id and NUMBER is any order number assigned before the first attempt
     #[arg(long, value_name = "TOKEN", requires = "tx")]
     retry_token: Option<RetryToken>,
     /// The ids of up to 64 participants, such as 1,2,3 or 1-3. Ids range from 0 to 4294967295, but 4200000001 and above

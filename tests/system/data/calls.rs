@@ -116,7 +116,7 @@ fn failures_are_undone_and_results_outlast_caller_and_replica() {
 }
 
 #[test]
-fn a_replica_gets_long_data_and_the_error_for_a_long_result_names_fresh_reads() {
+fn a_replica_gets_long_data_and_gives_results_as_long() {
     let cluster = Cluster::start_with(3, &[STEADY, "write.data_max=64000"]);
     let mut client = connect(&cluster, "alice");
     let last_kib: Function = |_, call| Ok(call.data[call.data.len() - 1_024..].to_vec());
@@ -128,8 +128,9 @@ fn a_replica_gets_long_data_and_the_error_for_a_long_result_names_fresh_reads() 
     });
     let echo: Function = |_, call| Ok(call.data.to_vec());
     with_replica(&cluster, ONE, store, echo, || {
-        let said = client.call(tx_id(3), &[ONE], &[7; 2_000]).unwrap_err().to_string();
-        assert!(said.contains("2000 bytes; at most 1024") && said.contains("fresh read"), "{said}");
+        let longest = "x".repeat(64_000);
+        assert!(client.call(tx_id(3), &[ONE], longest.as_bytes()).unwrap() == longest.as_bytes());
+        expect(&cluster, &format!("call --participants 1 --timeout 60s --data {longest}"), 0, &longest);
     });
 }
 

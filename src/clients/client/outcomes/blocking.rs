@@ -236,7 +236,6 @@ impl Outcomes {
 
     /// Tells those who wait for a result why it has yet to come. If their time runs out, they get
     /// [`OutcomeError::Stalled`] with the first 480 bytes of the latest text.
-    #[cfg_attr(not(test), allow(dead_code))]
     pub(crate) fn tell_waiting(&mut self, question: Question, why: &str) {
         if let Some(responder) = &self.sides.responder {
             responder.tell_waiting(question, why, &mut self.sides.outbox);

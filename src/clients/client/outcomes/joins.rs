@@ -1,8 +1,8 @@
 //! Joins the pages of an asker's long results, and requests those that are missing (R-OUTCOME).
 //!
 //! A *window* is a request for up to [`WINDOW_PAGES`] missing pages. The last piece of its last page ends it, and the
-//! join then queues for the next. If that piece is lost, the question's timer ends the window. If no piece comes at all,
-//! the question is repeated, and its answer restarts the join.
+//! join then queues for the next. If that piece is lost, the question's timer ends the window. If no piece comes at
+//! all, the question is repeated, and its answer restarts the join.
 //! **Why a queue.** Thousands of long results at once would overflow the servers' rings and the socket's buffer.
 //! **Limits**: [`WINDOWS_MAX`] windows at a time, and [`BYTES_MAX`] of partial results. Further results are ignored,
 //! and their questions are repeated.

@@ -15,16 +15,19 @@ const TEXT_MAX: usize = 1_000;
 const _: () = assert!(PREFIX.len() + TEXT_MAX <= OUTCOME_MAX);
 
 /// The reason that stands for a decline with this text.
+#[must_use]
 pub fn reason_of(text: &str) -> String {
     format!("{PREFIX}{}", &text[..text.floor_char_boundary(TEXT_MAX)])
 }
 
 /// The text of the decline that a reason stands for. `None` for any other failure.
+#[must_use]
 pub fn text_of(reason: &str) -> Option<&str> {
     reason.strip_prefix(PREFIX)
 }
 
 /// The reason of a call that was abandoned because `shard` was down. `text` says how that is known.
+#[must_use]
 pub fn unavailable(shard: NodeId, text: &str) -> String {
     let mut reason = format!("{UNAVAILABLE_PREFIX}{shard}: {text}");
     reason.truncate(reason.floor_char_boundary(OUTCOME_MAX));
@@ -32,12 +35,14 @@ pub fn unavailable(shard: NodeId, text: &str) -> String {
 }
 
 /// The shard and the text in a reason that [`unavailable`] has made. `None` for any other failure.
+#[must_use]
 pub fn unavailable_in(reason: &str) -> Option<(NodeId, &str)> {
     let (shard, text) = reason.strip_prefix(UNAVAILABLE_PREFIX)?.split_once(": ")?;
     Some((NodeId::new(shard.parse().ok()?), text))
 }
 
 /// The error that a caller gets for a failure with this reason.
+#[must_use]
 pub fn error_of(reason: &str) -> OutcomeError {
     if let Some(text) = text_of(reason) {
         OutcomeError::Declined(text.to_owned())
@@ -49,6 +54,7 @@ pub fn error_of(reason: &str) -> OutcomeError {
 }
 
 /// The reason of an ordinary failure, changed if it has a reserved prefix.
+#[must_use]
 pub fn escaped(reason: String) -> String {
     let is_reserved = reason.starts_with(PREFIX) || reason.starts_with(UNAVAILABLE_PREFIX);
     if is_reserved { format!("failed with {reason}") } else { reason }

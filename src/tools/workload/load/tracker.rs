@@ -62,7 +62,7 @@ fn await_service(
     loop {
         match outcomes.wait(&ticket, service, 0, PROBE) {
             _ if stop() => return Err(WorkloadError::Interrupted),
-            Ok(_) | Err(OutcomeError::Timeout | OutcomeError::Expired) => return Ok(()),
+            Ok(_) | Err(OutcomeError::Timeout | OutcomeError::Stalled(_) | OutcomeError::Expired) => return Ok(()),
             Err(OutcomeError::Unattended(_)) if clock::monotonic() < give_up => {}
             Err(OutcomeError::Unattended(_)) => return Err(WorkloadError::Absent(service)),
             Err(error) => return Err(error.into()),
@@ -260,7 +260,7 @@ impl Tracker {
     fn on_no_result(&mut self, number: u64, error: OutcomeError, now: LocalTime, recorder: &mut PhaseRecorder) {
         let Some(answer) = self.pending.end(number) else { return };
         match error {
-            OutcomeError::Failed(reason) => {
+            OutcomeError::Failed(reason) | OutcomeError::Unavailable { text: reason, .. } => {
                 self.has_heard_service = true;
                 if answer.is_measured() {
                     self.summary.first_failure.get_or_insert(reason);

@@ -7,7 +7,7 @@
 //! `FRESH` first probes all servers with an OPEN, which costs them no memory,
 //! and sends no request until one replies. The local clock decides only when to probe.
 //! **Invariants.** A request's number never changes, except that of a *late call*: one that the servers refuse because
-//! they have forgotten too much. If its participants all recognize a repeat themselves, it goes on with a recent number.
+//! they have forgotten too much. If its participants all recognize a repeat themselves, it gets a recent number.
 
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
 use ordain_wire::BodyWriter;
