@@ -228,6 +228,17 @@ impl Allowed {
         }
     }
 
+    /// The first participant of an inclusive range that a principal's ranges do not include.
+    #[must_use]
+    pub fn first_unnamed(&self, principal: Principal, first: NodeId, last: NodeId) -> Option<NodeId> {
+        let own = ranges_of(self.ranges.as_ref()?, principal);
+        // Ranges that touch were joined, so the id after a range is in no other.
+        match own.iter().find(|(_, ids)| ids.contains(&first.get())) {
+            Some((_, ids)) => (*ids.end() < last.get()).then(|| NodeId::new(ids.end() + 1)),
+            None => Some(first),
+        }
+    }
+
     /// Whether a principal has the right for any participant.
     #[must_use]
     pub fn names_any(&self, principal: Principal) -> bool {

@@ -247,11 +247,12 @@ impl Config {
     }
 
     /// The memory for frames. It is more than `ledger.frames` if a server would otherwise refuse data that
-    /// `write.data_max` allows.
+    /// `write.data_max` allows, or a service's vote.
     #[must_use]
     pub fn frame_memory(&self) -> usize {
         let settings = &self.settings;
-        let least = frames_for_data(settings.write.data_max, self.servers().len(), body_max(settings.wire.payload));
+        let data_max = settings.write.data_max.max(ordain_wire::data::voting::MESSAGE_MAX);
+        let least = frames_for_data(data_max, self.servers().len(), body_max(settings.wire.payload));
         settings.ledger.frames.max(least)
     }
 

@@ -151,7 +151,7 @@ pub struct Error {
     pub retry: bool,
     /// For [`Code::Backlogged`] and [`Code::DataTooLong`], the participant whose backlog is the reason. For
     /// [`Code::Declined`], the shard that has declined, if that is known. For [`Code::Unavailable`], the
-    /// shard whose absence has failed a call.
+    /// shard whose absence has failed a call. For [`Code::Refused`], the one that has no role, or another.
     pub participant: Option<u32>,
     /// The numbers that its text names; at most two.
     pub facts: Vec<(Fact, u64)>,
@@ -295,6 +295,8 @@ impl From<SendError> for Error {
             SendError::Forbidden => (Code::Forbidden, None),
             SendError::DataTooLong { .. } | SendError::TooLongButUndecided { .. } => (Code::DataTooLong, None),
             SendError::QuotaTooSmall { participant, .. } => (Code::DataTooLong, participant.map(NodeId::get)),
+            SendError::NoRole(id) | SendError::OtherRole(id) => (Code::Refused, Some(id.get())),
+            SendError::RolesFull => (Code::ParticipantsFull, None),
             SendError::OutOfTurn => (Code::OutOfTurn, None),
             SendError::BeyondCut { .. } => (Code::BeyondCut, None),
             SendError::RolledBack { .. } => (Code::RolledBack, None),

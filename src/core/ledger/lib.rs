@@ -17,12 +17,13 @@
 //! 4. Transaction: if it has a retained record, that is the answer (`Repeated`). If the participants, their order or
 //!    the data differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten
 //!    (`idempotency`), it is `window_exceeded`. The session remembers each of these outcomes.
-//! 5. Participants: each registered one must have room in its backlog, and all new ones must fit the table and the
+//! 5. Participants: their roles must allow the transaction (`services`), which is remembered. Each registered one
+//!    must have room in its backlog, and all new ones must fit the table and the
 //!    principal's share (`quota`). Else `participants_full`, remembered; for a backlog, with the cause `backlogged`.
 //!    That is also the outcome if the transaction exceeds half of a backlog's quota.
 //!    A backlog that is about to get room gives `overloaded`, which is not remembered.
 //! 6. The entry gets the next order number, and the next sequence number of each participant. Its data is retained,
-//!    and it is copied into the backlogs.
+//!    and it is copied into the backlogs. If it is a service's message, the ledger's decisions get the next numbers.
 //!
 //! Without a session, a refusal cannot be remembered, and need not be. A session that was too old stays too old.
 //! `sessions_full`, and `session_unknown` for a session too far in the future, are temporary, so a retry may succeed.
@@ -45,6 +46,7 @@
 //! | `records`, `tx_index`, `simd` | the retained records, and their index by transaction id |
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
 //! | `data` | the data of transactions, and the backlogs of registered participants |
+//! | `services` | roles, votes, and the decision of each call to a service |
 //! | `idempotency` | refuses a retry that it could no longer recognise (R-ONCE) |
 //! | `in_order` | R-TURN: a sender's order |
 //! | `history` | the instances that this one continues; whether it has what a client has seen |
@@ -71,6 +73,7 @@ mod queries;
 mod quota;
 mod records;
 mod rules;
+mod services;
 mod sessions;
 mod simd;
 mod snapshot;
@@ -92,6 +95,7 @@ pub use ordain_types::{Participants, ParticipantsError, ParticipantsIter};
 pub use ordain_wire::frame::EntryView as Entry;
 pub use queries::{Filled, PAGE_RECORDS_MAX, put_record};
 pub use records::{History, Part, Record, RecordParts};
+pub use services::{DECISIONS_MAX, OBSERVER_RANGES_MAX, Role, SERVICES_MAX};
 pub use snapshot::{Overtaken, Snapshot, SnapshotError, SnapshotLoader};
 pub use speculation::{Prediction, Speculation};
 pub use state::verdict::{DetailedOutcome, InSession, Lookup, Outcome, Why};

@@ -78,7 +78,9 @@ impl Ledger {
         // `room_for_data` returns the room that has yet to be reserved, if any.
         let growth_for_data = || self.room_for_data(data.len()).map(|_| bytes_of_copy(self.capacity));
         let bytes = match (entry.purpose(), Command::of(entry, data)) {
-            (Purpose::Order, _) => growth_for_data(),
+            (Purpose::Order, _) => {
+                Some(growth_for_data().unwrap_or(0) + self.growth_for_role(entry.participants, data))
+            }
             (Purpose::Command, _) if LeadingPiece::of(entry).is_some() => {
                 Some(growth_for_data().unwrap_or(0) + self.arena_for_growth().unwrap_or(0))
             }

@@ -18,6 +18,7 @@
 //! | [`Rules::has_long_data`] | `retain_data` has a lower minimum, so records are evicted sooner |
 //! | [`Rules::keeps_senders_apart`] | any principal that repeats a transaction gets its number |
 //! | [`Rules::marks_late_cursors`] | a cursor's row has no flag for a late start |
+//! | [`Rules::decides_calls`] | a message of a vote sequence is a transaction like any other |
 //!
 //! Three more old rules need no switch, because each stored frame shows whether it was written under them:
 //!
@@ -85,6 +86,11 @@ impl Rules {
     /// Whether a cursor records that it began after transactions which nobody has acknowledged (R-FROM-CURSOR).
     pub(crate) const fn marks_late_cursors(self) -> bool {
         self.required.has(Features::LATEST)
+    }
+
+    /// Whether the ledger gives roles and decides calls (R-ROLES, R-DECIDE). A decision may be long.
+    pub(crate) const fn decides_calls(self) -> bool {
+        self.required.has(Features::LATEST) && self.has_long_data()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! **Why a window of slots.** A client has at most [`WINDOW`] requests in flight per session, so 64 slots, indexed by
 //! request number modulo 64, cover every possible retry. A slot is one word. It holds zero (not answered yet), an order
-//! number, or, with one of its two top bits set, a refusal code (8 bits) and a 56-bit fingerprint of the body. The
+//! number, or, with a top byte that is not zero, a refusal code (8 bits) and a 56-bit fingerprint of the body. The
 //! fingerprint makes the refusal final for that body.
 //! **Invariants**: the slots cover (highest - 64, highest]. An evicted session cannot be created again: it was unused
 //! for its time to live, plus the second by which its creation may have been ahead of ledger time.
@@ -40,13 +40,18 @@ pub(super) const fn bytes(sessions: usize) -> usize {
 
 const WINDOW_U64: u64 = WINDOW as u64;
 /// No order number has one of these bits, and every code of a refusal has.
-const REFUSED: u64 = 0b11 << 62;
+const REFUSED: u64 = 0xff << BODY_BITS;
 const BODY_BITS: u32 = 56;
 
 /// The code in a slot for `quota_too_small`, plus the index of the participant.
 const QUOTA_TOO_SMALL: u8 = 64;
 /// The same for a plain refusal, plus its code on the wire.
 const PLAIN: u8 = 128;
+const FORBIDDEN: u8 = 186;
+const ROLES_FULL: u8 = 187;
+const OTHER_ROLE: u8 = 188;
+/// `no_role` for the first participant. For any other the code is its index, which cannot be 0.
+const FIRST_HAS_NO_ROLE: u8 = 189;
 const ORDER_QUOTA_TOO_SMALL: u8 = 190;
 const ORDER_BACKLOGGED: u8 = 191;
 /// The same for `backlogged`, plus the index of the participant.
@@ -56,9 +61,14 @@ const BACKLOGGED: u8 = 192;
 fn why_of(slot: u64) -> Option<Why> {
     let code = u8::try_from(slot >> BODY_BITS).ok()?;
     match code {
-        ..QUOTA_TOO_SMALL => None,
+        0 => None,
+        1..QUOTA_TOO_SMALL => Some(Cause::NoRole(code).into()),
         QUOTA_TOO_SMALL..PLAIN => Some(Cause::QuotaTooSmall(code - QUOTA_TOO_SMALL).into()),
-        PLAIN..ORDER_QUOTA_TOO_SMALL => Refusal::from_code(code - PLAIN).map(Why::Plain),
+        PLAIN..FORBIDDEN => Refusal::from_code(code - PLAIN).map(Why::Plain),
+        FORBIDDEN => Some(Cause::Forbidden.into()),
+        ROLES_FULL => Some(Cause::RolesFull.into()),
+        OTHER_ROLE => Some(Cause::OtherRole.into()),
+        FIRST_HAS_NO_ROLE => Some(Cause::NoRole(0).into()),
         ORDER_QUOTA_TOO_SMALL => Some(Cause::OrderQuotaTooSmall.into()),
         ORDER_BACKLOGGED => Some(Cause::OrderBacklogged.into()),
         BACKLOGGED.. => Some(Cause::Backlogged(code - BACKLOGGED).into()),
@@ -71,6 +81,11 @@ fn code_of(why: Why) -> u8 {
         Why::Cause(Cause::OrderQuotaTooSmall) => ORDER_QUOTA_TOO_SMALL,
         Why::Cause(Cause::OrderBacklogged) => ORDER_BACKLOGGED,
         Why::Cause(Cause::Backlogged(index)) => BACKLOGGED + index,
+        Why::Cause(Cause::Forbidden) => FORBIDDEN,
+        Why::Cause(Cause::RolesFull) => ROLES_FULL,
+        Why::Cause(Cause::OtherRole) => OTHER_ROLE,
+        Why::Cause(Cause::NoRole(0)) => FIRST_HAS_NO_ROLE,
+        Why::Cause(Cause::NoRole(index)) => index,
         _ => PLAIN + why.refusal().code(),
     }
 }

@@ -7,13 +7,13 @@
 //!   past retention, or the next entry would drop the oldest.
 //! - A participant's parts link backwards, so walking back undoes later additions. Anchors shorten the walk.
 //! - A session is copied before its first change (`sessions`).
-//! - The join buffers are small, and are copied when the snapshot begins.
+//! - The join buffers and the state of the services are small, and are copied when the snapshot begins.
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
-//! first), the participants, the sessions, the tombstones, the quota's counts, the join buffers, the backlogs and the
-//! ancestry. The receiver, [`SnapshotLoader`], fills an empty ledger in that order and checks the totals. The ledger
-//! then delivers the entries that follow the snapshot.
+//! first), the participants, the sessions, the tombstones, the quota's counts, the join buffers, the services, the
+//! backlogs and the ancestry. The receiver, [`SnapshotLoader`], fills an empty ledger in that order and checks the
+//! totals. The ledger then delivers the entries that follow the snapshot.
 //! Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
 //! expire first.
 //! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
@@ -55,18 +55,21 @@ pub struct Snapshot {
     number: u64,
     head: Head,
     records_start: u64,
-    /// The end positions (exclusive) of the records, participants, sessions, tombstones, counts and join buffers, and
-    /// of the whole.
+    /// The end positions (exclusive) of the records, participants, sessions, tombstones, counts, join buffers and
+    /// services, and of the whole.
     records_end: u64,
     participants_end: u64,
     sessions_end: u64,
     tombstones_end: u64,
     quota_end: u64,
     joins_end: u64,
+    roles_end: u64,
     end: u64,
     /// `None` unless data is in force.
     data: Option<DataRow>,
     required: Option<Features>,
+    /// How many services there are; `None` if no participant has a role.
+    services: Option<u64>,
     /// The position of the oldest tombstone.
     tombstones: u64,
     /// How many ids have no record; `None` unless retry tokens are checked (R-ONCE).
@@ -150,9 +153,10 @@ impl Ledger {
         let ids_per_record = ids_without_records.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
         let stride = data_rows + RECORD_ROWS + ids_per_record;
         let required = Some(self.required()).filter(|features| *features != Features::NOTHING);
-        // The head is followed by one row each for the required features, data and the count of ids, if in force.
-        let head_rows =
-            1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids_without_records.is_some());
+        let (services, role_rows) = self.services.keep().unzip();
+        // The head is followed by one row each for the required features, roles, data and the count of ids, if in force.
+        let in_force = [required.is_some(), services.is_some(), data.is_some(), ids_without_records.is_some()];
+        let head_rows = 1 + in_force.into_iter().map(u64::from).sum::<u64>();
         let long_records = self.records.long_records();
         let extra_base = long_records.extra_before(head.first);
         let extra = long_records.extra_before(head.last.next()) - extra_base;
@@ -164,6 +168,7 @@ impl Ledger {
         let quota_rows = self.quota.keep();
         let quota_end = tombstones_end + wide(quota_rows);
         let joins_end = quota_end + self.keep_joins();
+        let roles_end = joins_end + role_rows.unwrap_or(0);
         Snapshot {
             number: self.snapshots,
             head,
@@ -174,9 +179,11 @@ impl Ledger {
             tombstones_end,
             quota_end,
             joins_end,
-            end: joins_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
+            roles_end,
+            end: roles_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
             data,
             required,
+            services,
             tombstones: tombstones.start,
             ids: ids_without_records,
             stride,
@@ -249,8 +256,14 @@ impl Ledger {
     /// The row at a position outside the records, if there is one.
     fn row(&self, snapshot: &Snapshot, position: u64, steps: &mut u64) -> Result<Option<Row>, Overtaken> {
         if position < snapshot.records_start {
-            let Snapshot { head, required, data, ids, .. } = *snapshot;
-            let heads = [Some(Row::Head(head)), required.map(Row::Required), data.map(Row::Data), ids.map(Row::Ids)];
+            let Snapshot { head, required, services, data, ids, .. } = *snapshot;
+            let heads = [
+                Some(Row::Head(head)),
+                required.map(Row::Required),
+                services.map(Row::Roles),
+                data.map(Row::Data),
+                ids.map(Row::Ids),
+            ];
             return Ok(heads.into_iter().flatten().nth(narrow(position)));
         }
         let row = if position < snapshot.participants_end {
@@ -264,10 +277,12 @@ impl Ledger {
             self.quota.kept(narrow(position - snapshot.tombstones_end)).map(Row::Quota)
         } else if position < snapshot.joins_end {
             self.kept_join_row(position - snapshot.quota_end)
+        } else if position < snapshot.roles_end {
+            self.services.kept_row(position - snapshot.joins_end)
         } else if position + 1 == snapshot.end && self.ancestry.parent().is_some() {
             Some(Row::Ancestry(self.ancestry))
         } else {
-            self.data.kept_row(position - snapshot.joins_end)
+            self.data.kept_row(position - snapshot.roles_end)
         };
         Ok(row)
     }
@@ -421,6 +436,7 @@ impl Ledger {
         self.sessions.clear();
         self.participants.clear();
         self.data.clear();
+        self.services.clear();
         self.ancestry = Default::default();
         self.quota.follow(IdShare::ALL);
         self.number_after(OrderNo::new(0));
@@ -480,6 +496,8 @@ pub struct SnapshotLoader {
     ids_announced: u64,
     ids_loaded: usize,
     data: DataLoader,
+    /// How many services were announced, if any participant has a role.
+    services: Option<usize>,
 }
 
 impl SnapshotLoader {
@@ -499,6 +517,7 @@ impl SnapshotLoader {
         self.ids_announced = 0;
         self.ids_loaded = 0;
         self.data = DataLoader::default();
+        self.services = None;
     }
 
     /// Whether a row that makes the ledger grow may still come.
@@ -522,8 +541,8 @@ impl SnapshotLoader {
             return Err(SnapshotError::OutOfTurn);
         }
         // Callers expect a row that makes the ledger allocate only while the stage is `Head` (see `is_early`).
-        // `Row::Data` is such a row, and follows `Row::Required`, which therefore must not advance the stage.
-        if !matches!(row, Row::Required(_)) {
+        // `Row::Data` is such a row, and follows these two, which therefore must not advance the stage.
+        if !matches!(row, Row::Required(_) | Row::Roles(_)) {
             self.stage = stage;
         } else if self.stage != Stage::Head {
             // The limits of data depend on the required features, so those must not change afterwards.
@@ -559,6 +578,14 @@ impl SnapshotLoader {
                 self.data.record_data(ledger, row).ok_or(SnapshotError::DoesNotFit("piece of data"))
             }
             Row::Join(row) => ensure_fit(ledger.load_join_row(row), "piece of long data"),
+            Row::Roles(services) => {
+                let is_first = self.services.replace(narrow(*services)).is_none();
+                ensure_fit(is_first && ledger.services.begin_loading(narrow(*services)), "count of services")
+            }
+            Row::RoleBytes(piece) => {
+                let services = self.services.ok_or(SnapshotError::OutOfTurn)?;
+                ensure_fit(ledger.services.load_piece(services, piece.as_slice()), "service")
+            }
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cursors(count, dropped) => self.data.cursors(ledger, *count, *dropped).ok_or(SnapshotError::OutOfTurn),
@@ -668,6 +695,11 @@ impl SnapshotLoader {
         same("parts", wide(ledger.records.parts_len()), head.parts)?;
         same("participants", wide(ledger.participants.len()), head.nodes)?;
         same("sessions", wide(ledger.sessions.len()), head.sessions)?;
+        if let Some(services) = self.services {
+            let is_in_force = ledger.decides_calls() && ledger.data_limits().is_some();
+            let exists = |id| ledger.participants.sequence_end(id).is_some();
+            ensure_fit(is_in_force && ledger.services.finish_loading(services, head.last, exists), "service")?;
+        }
         let [delivered, numbered, requests_repeated, txs_repeated, records_dropped, evicted, ..] = head.counters;
         let mut refused = [0; Refusal::ALL.len()];
         refused.copy_from_slice(&head.counters[COUNTED - Refusal::ALL.len()..]);
@@ -707,6 +739,7 @@ enum Stage {
     Tombstones,
     Quota,
     Joins,
+    Roles,
     Backlogs,
     Cursors,
     Ancestry,
@@ -716,13 +749,14 @@ enum Stage {
 const fn stage_of(row: &Row) -> Stage {
     match row {
         Row::Head(_) | Row::Configuration(_) | Row::Moment(_) | Row::Stream(_) | Row::Limits(_) => Stage::Head,
-        Row::Required(_) | Row::Data(_) => Stage::InForce,
+        Row::Required(_) | Row::Roles(_) | Row::Data(_) => Stage::InForce,
         Row::Record(_) | Row::RecordData(_) | Row::Ids(_) | Row::Id(..) => Stage::Records,
         Row::Node(_) | Row::OwnedNode(..) => Stage::Participants,
         Row::Session(_) | Row::Slots(_) => Stage::Sessions,
         Row::Ended(_) => Stage::Tombstones,
         Row::Quota(_) => Stage::Quota,
         Row::Join(_) => Stage::Joins,
+        Row::RoleBytes(_) => Stage::Roles,
         Row::Backlog(_) | Row::Cells(_) => Stage::Backlogs,
         Row::Cursors(..) | Row::Service(_) | Row::Cursor(_) | Row::LongCursor(_) => Stage::Cursors,
         Row::Ancestry(_) => Stage::Ancestry,

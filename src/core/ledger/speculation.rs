@@ -4,8 +4,8 @@
 //! the predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else
 //! is read from the ledger.
 //! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, a backlog,
-//! the end of retention), [`Speculation::predict`] returns `None`. No later entry is answered until that one is
-//! delivered.
+//! a role, the end of retention), [`Speculation::predict`] returns `None`. No later entry is answered until that one is
+//! delivered. Entries with data are never predicted, so neither are messages of services and their decisions.
 //! **Invariants**: if exactly these entries are then delivered, the ledger produces the predicted outcomes (a test
 //! checks this). Histories match too, except that retention may have shortened them.
 //! **Limits**: the number of entries given at construction, [`PARTS`] parts per entry, and as many distinct
@@ -279,6 +279,10 @@ impl Speculation {
     /// new.
     fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare) -> Option<(Outcome, u8)> {
         let participants = entry.participants;
+        if ledger.may_concern_services(participants, &[]) {
+            // The roles may stand against it.
+            return None;
+        }
         let new_to_ledger = self.copy_participants(ledger, entry)?;
         let free = ledger.participants.available();
         let available = if new_to_ledger == 0 { free } else { ledger.quota.available(entry.principal, share, free) };

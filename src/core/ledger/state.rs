@@ -19,6 +19,7 @@ use super::limits::Limits;
 use super::participants::{self, ParticipantTable};
 use super::quota::{self, Quota};
 use super::records::{self, History, Part, Record, Records, Spare};
+use super::services::Services;
 use super::sessions::{self, RequestOutcome, Sessions};
 #[cfg(target_arch = "x86_64")]
 use super::simd::Avx2;
@@ -41,9 +42,9 @@ const _: () = assert!(HASHES_KEPT.is_power_of_two());
 /// What a ledger has counted since it was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Entries delivered: the sum of the next three, of the refusals, and of the ends of sessions.
+    /// Entries delivered: the sum of the next three without decisions, of the refusals, and of the ends of sessions.
     pub delivered: u64,
-    /// Entries that got a number.
+    /// Entries that got a number, and the decisions that the ledger has appended.
     pub numbered: u64,
     /// Entries whose request was answered before.
     pub requests_repeated: u64,
@@ -68,6 +69,7 @@ pub struct Ledger {
     pub(super) quota: Quota,
     pub(super) records: Records,
     pub(super) data: DataState,
+    pub(super) services: Services,
     pub(super) ancestry: Ancestry,
     /// The number that the entry being delivered names.
     pub(super) since: Since,
@@ -123,6 +125,7 @@ impl Ledger {
             quota: Quota::new(),
             records: Records::new(limits.retain_entries, limits.retain_parts, Spare::Eighth, hasher),
             data: DataState::default(),
+            services: Services::default(),
             ancestry: Ancestry::default(),
             since: Since::default(),
             hash: INITIAL_HASH,
@@ -158,7 +161,7 @@ impl Ledger {
     }
 
     /// Delivers an entry that forgets idle participants: those named neither in a record after `through` nor in a
-    /// retained record, unless they are registered. Their sequences restart at 1. Returns their number.
+    /// retained record, unless they are registered or have a role. Their sequences restart at 1. Returns their number.
     ///
     /// # Panics
     /// If the entry's timestamp is below the previous one. The order can then no longer be trusted.
@@ -167,7 +170,8 @@ impl Ledger {
         let before = self.participants.len();
         let through = through.min(OrderNo::new(self.retained_from().get() - 1));
         let backlogs = &self.data.backlogs;
-        self.quota.forget(&mut self.participants, |id, last| last <= through && backlogs.get(id).is_none());
+        let is_needed = |id| backlogs.get(id).is_some() || self.services.needs_sequence(id);
+        self.quota.forget(&mut self.participants, |id, last| last <= through && !is_needed(id));
         let forgotten = before - self.participants.len();
         if forgotten > 0 {
             // Rows have moved, so a snapshot that is being sent is overtaken.
@@ -491,6 +495,11 @@ impl Ledger {
             // An earlier attempt may have a place whose id is forgotten, and this would be its second (R-ONCE).
             return DetailedOutcome::Refused(Why::TokenTooOld);
         }
+        if self.may_concern_services(entry.participants, data)
+            && let Some(why) = self.objection_of_services(entry.participants, data)
+        {
+            return DetailedOutcome::Refused(why);
+        }
         if !self.data.backlogs.is_empty()
             && let Some(why) = self.first_full(entry.participants, data.len())
         {
@@ -530,6 +539,33 @@ impl Ledger {
         self.hashes[hash_slot(order)] = digest;
         self.counters.numbered = self.counters.numbered.wrapping_add(1);
         DetailedOutcome::Numbered(order)
+    }
+
+    /// Step 6 for a transaction that has no request, and that nothing may refuse: a decision, or one from an archive.
+    /// The caller has made room for its participants, and copies it into the backlogs.
+    pub(super) fn append_without_session(
+        &mut self,
+        principal: Principal,
+        tx: TxId,
+        participants: Participants<'_>,
+        data: &[u8],
+    ) {
+        let ts = self.time;
+        let entry = Entry { ts, principal, session: Default::default(), request: Default::default(), tx, participants };
+        let order = self.records.last().next();
+        let prefix = Prefix::Plain;
+        let first_part = self.records.parts_next();
+        let head_digest = prefix.head(self.hash, order, &entry);
+        let digest =
+            self.put_parts(participants, principal, IdShare::ALL, prefix, head_digest).expect("the table has room");
+        let tx = self.records.hashed(tx);
+        self.counters.records_dropped += self.records.put_row(ts, tx, first_part, participants.len());
+        if !data.is_empty() {
+            self.counters.records_dropped += self.records.attach(principal, data);
+        }
+        self.hash = prefix.data(digest, data);
+        self.hashes[hash_slot(order)] = self.hash;
+        self.counters.numbered += 1;
     }
 
     /// Step 4 for an entry whose transaction id has the number `order` already.

@@ -27,8 +27,16 @@ pub enum Cause {
     QuotaTooSmall(u8),
     /// The same for the quota of the whole order.
     OrderQuotaTooSmall,
+    /// The request names a service, and the participant at this index is neither a service nor an observer.
+    NoRole(u8),
+    /// The request would make an observer a service, or a service an observer.
+    OtherRole,
+    /// The request would add a service, or a range of observers, and there are as many as there can be.
+    RolesFull,
 }
 
+/// The detail of [`Cause::NoRole`] for the first participant.
+const FIRST_ROLE_DETAIL: u8 = 65;
 /// The detail of [`Cause::QuotaTooSmall`] for the first participant.
 const FIRST_QUOTA_DETAIL: u8 = 129;
 
@@ -42,6 +50,7 @@ impl Cause {
                 Refusal::Malformed
             }
             Self::QuotaTooSmall(_) | Self::OrderQuotaTooSmall => Refusal::Malformed,
+            Self::NoRole(_) | Self::OtherRole | Self::RolesFull => Refusal::Malformed,
             Self::OutOfTurn => Refusal::RequestDiffers,
         }
     }
@@ -60,6 +69,9 @@ impl Cause {
             Self::InOrderUnsupported => 20,
             Self::QuotaTooSmall(index) => index.saturating_add(FIRST_QUOTA_DETAIL),
             Self::OrderQuotaTooSmall => 193,
+            Self::NoRole(index) => index.saturating_add(FIRST_ROLE_DETAIL),
+            Self::OtherRole => 194,
+            Self::RolesFull => 195,
         }
     }
 
@@ -73,13 +85,17 @@ impl Cause {
     /// The cause that a refusal and its detail stand for, if any.
     #[must_use]
     pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
-        // Two causes add a participant's index to a first detail. For any other detail, index 0 won't match.
-        let first_detail = if detail >= FIRST_QUOTA_DETAIL { FIRST_QUOTA_DETAIL } else { 1 };
+        // Three causes add a participant's index to a first detail. For any other detail, index 0 won't match.
+        let first_detail = match detail {
+            FIRST_QUOTA_DETAIL.. => FIRST_QUOTA_DETAIL,
+            FIRST_ROLE_DETAIL.. => FIRST_ROLE_DETAIL,
+            _ => 1,
+        };
         let index = detail.checked_sub(first_detail).filter(|index| usize::from(*index) < PARTICIPANTS_MAX);
         Self::all(index.unwrap_or(0)).into_iter().find(|cause| cause.refusal() == refusal && cause.detail() == detail)
     }
 
-    const fn all(index: u8) -> [Self; 9] {
+    const fn all(index: u8) -> [Self; 12] {
         [
             Self::Backlogged(index),
             Self::Forbidden,
@@ -90,6 +106,9 @@ impl Cause {
             Self::OrderBacklogged,
             Self::QuotaTooSmall(index),
             Self::OrderQuotaTooSmall,
+            Self::NoRole(index),
+            Self::OtherRole,
+            Self::RolesFull,
         ]
     }
 
@@ -110,6 +129,9 @@ impl Cause {
             Self::OutOfTurn => "out_of_turn",
             Self::InOrderUnsupported => "in_order_unsupported",
             Self::QuotaTooSmall(_) | Self::OrderQuotaTooSmall => "quota_too_small",
+            Self::NoRole(_) => "no_role",
+            Self::OtherRole => "other_role",
+            Self::RolesFull => "roles_full",
         }
     }
 }

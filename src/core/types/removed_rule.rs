@@ -214,6 +214,32 @@ pub enum RemovedRule {
     DropVotesAlone,
     /// R-LATE: a retry whose record leaves the ledger in flight is not told to ask the archive (S354).
     RefuseOvertakenRetry,
+    /// R-COUNTED: a vote counts whatever its checksum is.
+    IgnoreChecksum,
+    /// R-COUNTED: a no replaces a pending yes that has read the same verdicts.
+    NoReplacesYes,
+    /// R-DECIDE: an entry counts whatever verdicts it has read.
+    IgnoreVerdictsRead,
+    /// R-DECIDE: a service's later entries stay although they rest on another outcome.
+    KeepWrongAssumptions,
+    /// R-DECIDE: a call does not fail because another of its voters has passed it.
+    IgnorePassed,
+    /// R-DECIDE: entries with the same order number meet, whatever their participants are.
+    MeetByOrderAlone,
+    /// R-DECIDE: a call is decided without a participant that has no role yet.
+    DecideWithoutRoles,
+    /// R-DECIDE: a call succeeds although a voter must not commit with another.
+    CommitWithStrangers,
+    /// R-DECIDE: votes are counted although another voter has a veto for the call, or has abandoned it.
+    OvertakeObjections,
+    /// R-ROLES: a transaction may name a service beside a participant without a role.
+    OrderWithoutRoles,
+    /// R-ROLES: votes of the first format are still ordered for a service.
+    AcceptOldVotes,
+    /// R-ROLES: ids with a role expire like any other.
+    ExpireRoles,
+    /// R-DERIVED: a restore does not apply the messages that it replays.
+    ReplayWithoutMessages,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -11,6 +11,7 @@ use ordain_types::{NodeId, Participants, Principal};
 use ordain_wire::command::Change;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
+use ordain_wire::data::voting::{self, Message};
 
 use super::{Right, Rights};
 
@@ -23,6 +24,15 @@ pub(crate) enum Objection {
     VoteSequence { service: NodeId, since: u64 },
 }
 
+/// The range that a transaction declares as observers.
+fn declared_observers(data: &[u8]) -> Option<(NodeId, NodeId)> {
+    if !voting::may_give_role(data) {
+        return None;
+    }
+    let Message::Observers(first, last) = Message::parse(data)? else { return None };
+    Some((first, last))
+}
+
 impl Rights {
     /// Why a principal may not send this transaction; `None` if it may.
     #[cold]
@@ -33,6 +43,17 @@ impl Rights {
         data: &[u8],
         ledger: &Ledger,
     ) -> Option<Objection> {
+        if let Some((first, last)) = declared_observers(data)
+            && voting::addressee(participants, data).is_some()
+        {
+            // An observer's calls commit without it, and it can never become a service.
+            if let Some(id) = self.to(Right::Admin).first_unnamed(principal, first, last) {
+                return Some(Objection::Lacks(Right::Admin, id));
+            }
+            if participants.iter().eq([voting::sequence_for_observers(first)]) {
+                return None;
+            }
+        }
         // If the transaction is a vote, this is the service in whose name it votes.
         let voting_service = votes::voter(participants.iter(), data);
         if let Some(service) = voting_service

@@ -6,7 +6,8 @@ use std::{fmt, io};
 use ordain_session::sans_io::{Completion, Loss, RefusalDetails, SubmitError};
 use ordain_session::version::TOO_OLD;
 use ordain_types::{Cause, Cut, Instance, LONG_DATA_MAX, NodeId, OrderNo};
-use ordain_wire::command::QUOTA_FOR_ANY_DATA;
+use ordain_wire::command::{QUOTA_FOR_ANY_DATA, REGISTERED_MAX};
+use ordain_wire::data::votes;
 
 use super::error::OrderError;
 
@@ -51,6 +52,14 @@ pub enum SendError {
         /// The length of the data, in bytes.
         len: usize,
     },
+    /// The transaction names a service beside this participant, which has been neither a service nor an observer up to
+    /// the timeout. Nothing was ordered. Start its replica, declare it an observer, or correct the id.
+    NoRole(NodeId),
+    /// This participant cannot become a service because it is an observer, or the reverse. A role never changes.
+    /// Nothing was ordered.
+    OtherRole(NodeId),
+    /// The cluster has as many services, or as many ranges of observers, as it can have. Nothing was ordered.
+    RolesFull,
     /// The client keeps its order, and an earlier transaction has failed. Nothing was ordered. Deal with that one, call
     /// [`Client::resume`](crate::Client::resume), and send this one again.
     OutOfTurn,
@@ -101,6 +110,9 @@ impl SendError {
             Self::DataTooLong { .. } | Self::TooLongButUndecided { .. } => Some(Cause::DataTooLong),
             Self::QuotaTooSmall { participant: Some(_), .. } => Some(Cause::QuotaTooSmall(0)),
             Self::QuotaTooSmall { participant: None, .. } => Some(Cause::OrderQuotaTooSmall),
+            Self::NoRole(_) => Some(Cause::NoRole(0)),
+            Self::OtherRole(_) => Some(Cause::OtherRole),
+            Self::RolesFull => Some(Cause::RolesFull),
             Self::OutOfTurn => Some(Cause::OutOfTurn),
             Self::StillUndecided(latest) => Self::cause(latest),
             Self::Submit(_) | Self::Order(_) | Self::BeyondCut { .. } | Self::RolledBack { .. } => None,
@@ -133,6 +145,9 @@ impl SendError {
             Cause::DataTooLong => Some(Self::DataTooLong { len, max: request.data_max.into() }),
             Cause::QuotaTooSmall(index) => named(index).map(|id| Self::QuotaTooSmall { participant: Some(id), len }),
             Cause::OrderQuotaTooSmall => Some(Self::QuotaTooSmall { participant: None, len }),
+            Cause::NoRole(index) => named(index).map(Self::NoRole),
+            Cause::OtherRole => named(0).and_then(votes::service_of).map(Self::OtherRole),
+            Cause::RolesFull => Some(Self::RolesFull),
             Cause::OutOfTurn => Some(Self::OutOfTurn),
             Cause::DataUnsupported | Cause::InOrderUnsupported => Some(too_old()),
             _ => None,
@@ -160,7 +175,8 @@ impl SendError {
     #[must_use]
     pub fn may_mend(&self) -> bool {
         match self {
-            Self::Backlogged(_) | Self::OrderBacklogged => true,
+            Self::Backlogged(_) | Self::OrderBacklogged | Self::NoRole(_) => true,
+            Self::OtherRole(_) | Self::RolesFull => false,
             Self::Forbidden | Self::DataTooLong { .. } | Self::QuotaTooSmall { .. } => false,
             // A loop that only repeats the call would never end.
             Self::OutOfTurn | Self::TooLongButUndecided { .. } => false,
@@ -222,6 +238,22 @@ impl fmt::Display for SendError {
                  up, ask the participants whether they received it"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
+            Self::NoRole(id) => write!(
+                f,
+                "not ordered, because the transaction names a service together with participant {id}, which is \
+                 neither a service nor an observer. If {id} is a service, start its replica. If it only listens, run \
+                 `ordain participant observe {id}`. Otherwise, correct the id"
+            ),
+            Self::OtherRole(id) => write!(
+                f,
+                "participant {id} already has another role: an observer cannot become a service, and a service cannot \
+                 become an observer. Use another id"
+            ),
+            Self::RolesFull => write!(
+                f,
+                "the cluster has reached its limit of {REGISTERED_MAX} services, or of {REGISTERED_MAX} separate \
+                 ranges of observers. Reuse the id of a retired service, or declare observers in adjoining ranges"
+            ),
             Self::OutOfTurn => write!(
                 f,
                 "not ordered by this attempt, because an earlier transaction from this client failed. Wait for the \

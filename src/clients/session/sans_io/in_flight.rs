@@ -259,6 +259,8 @@ pub(super) struct InFlight {
     pub(super) moves: u8,
     /// It has got a new number so that the archive is searched for it, which is done once.
     pub(super) has_asked_archive: bool,
+    /// The ledger has refused its present number as `no_role`, and it has paused since.
+    pub(super) has_paused_for_role: bool,
     /// The reassembler's slot for its answer, while that comes in parts.
     pub(super) assembly: Option<u8>,
     /// Its provisional answer, if it got one.
@@ -347,6 +349,16 @@ impl InFlight {
     /// Forgets the servers that were asked, because the request gets another number.
     pub(super) fn renumber(&mut self) {
         self.is_unsure = !self.is_nowhere();
+        self.forget_servers();
+    }
+
+    /// Notes that the ledger has refused the request for good, so that no attempt so far has a place.
+    pub(super) const fn settle_all_attempts(&mut self) {
+        self.is_unsure = false;
+        self.forget_servers();
+    }
+
+    const fn forget_servers(&mut self) {
         self.tried = ServerSet::EMPTY;
         self.retried = ServerSet::EMPTY;
         self.refused = ServerSet::EMPTY;

@@ -273,6 +273,26 @@ impl Ledger {
         Ok(())
     }
 
+    /// Whether the backlogs can take a decision of `data_len` bytes as they are, and without it filling half of one.
+    pub(crate) fn has_spare_room(&self, sequence: NodeId, data_len: usize) -> bool {
+        let cells = cells_of(transaction_len(1, data_len));
+        let mut backlogs = [Some(sequence), None].into_iter().filter_map(|id| self.data.backlogs.get(id));
+        backlogs.all(|backlog| backlog.has_room(cells) && 2 * cells <= backlog.row.quota)
+    }
+
+    /// Finds room for a decision as for any transaction, and returns whether there is some. One that exceeds half of a
+    /// quota drops no cursor (R-FIT), but is not refused either: it waits until the backlog is empty enough.
+    pub(crate) fn make_room_for_decision(&mut self, sequence: NodeId, data_len: usize) -> bool {
+        let cells = cells_of(transaction_len(1, data_len));
+        let now = self.data.service_time(self.time);
+        let position = self.counters.delivered;
+        [Some(sequence), None].into_iter().all(|participant| {
+            let Some(full) = self.data.full_backlog(participant, cells) else { return true };
+            let may_drop = 2 * cells <= self.data.backlogs.all()[full].row.quota;
+            may_drop && self.data.make_room(full, cells, now, position, Cause::OrderBacklogged).is_ok()
+        })
+    }
+
     /// Whether service time has stood still for `idle` up to `clock`, although a rule waits for it.
     #[must_use]
     pub fn needs_tick(&self, clock: Timestamp, idle: Span) -> bool {

@@ -26,11 +26,12 @@ impl Ledger {
         }
     }
 
-    /// Removes a rule of the backlogs, in tests.
+    /// Removes a rule of the ledger, in tests.
     #[must_use]
     pub const fn with_mutation(mut self, mutation: Mutation) -> Self {
         self.data.backlogs.mutation = mutation;
         self.sessions.mutation = mutation;
+        self.services.mutation = mutation;
         self
     }
 

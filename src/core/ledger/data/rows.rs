@@ -205,6 +205,7 @@ impl Ledger {
                 self.growth_to(DataLimits::LEAST_WITH_LONG_DATA)
             }
             Row::Data(row) => self.growth_to(self.at_least_for_long_data(needed(row))),
+            Row::Roles(services) => self.services.growth_for(narrow(*services)),
             _ => 0,
         }
     }

@@ -2,15 +2,14 @@
 //!
 //! **Why not by delivery.** They have their numbers already. An archive has neither their sessions nor the commands
 //! between them, so no rule may refuse one.
-//! **Invariant**: each gets exactly the numbers that it had.
+//! **Invariant**: each gets exactly the numbers that it had. The replay appends no decision of its own (R-DERIVED).
 
 use ordain_types::{DATA_MAX, NodeId, PARTICIPANTS_MAX, Participants, mutate};
 use ordain_wire::Features;
-use ordain_wire::frame::{EntryView as Entry, IdShare};
+use ordain_wire::frame::EntryView as Entry;
 use ordain_wire::transaction::TransactionView;
 
-use super::{Ledger, hash_slot};
-use crate::hash::Prefix;
+use super::Ledger;
 use crate::limits::Limits;
 
 impl Ledger {
@@ -22,7 +21,7 @@ impl Ledger {
             *bytes = id.get().to_le_bytes();
         }
         let participants = Participants::new(ids[..archived.parts().len()].as_flattened());
-        if !self.is_next(archived) || participants.check().is_err() {
+        if !self.is_next(archived) || participants.check().is_err() || !self.may_have_decided(archived, participants) {
             return false;
         }
         for (id, seq) in archived.parts() {
@@ -31,8 +30,10 @@ impl Ledger {
                 self.forget(id);
             }
         }
+        self.prepare_for_message(archived, participants);
         self.grow_for_replay(archived, participants);
         self.append_replayed(archived, participants);
+        self.replay_message(archived, participants);
         assert_eq!(self.last_order(), archived.order, "a replayed transaction keeps its number");
         true
     }
@@ -77,23 +78,11 @@ impl Ledger {
         // Nothing may refuse this transaction, so a full backlog leaves its older half to the archive.
         self.relieve(participants, archived.data.len());
 
-        let prefix = Prefix::Plain;
-        let first_part = self.records.parts_next();
-        let head_digest = prefix.head(self.hash, archived.order, &entry);
-        let digest =
-            self.put_parts(participants, principal, IdShare::ALL, prefix, head_digest).expect("the table has room");
-        let tx = self.records.hashed(archived.tx);
-        self.counters.records_dropped += self.records.put_row(archived.ts, tx, first_part, participants.len());
-        if !archived.data.is_empty() {
-            self.counters.records_dropped += self.records.attach(principal, archived.data);
-        }
+        self.append_without_session(principal, archived.tx, participants, archived.data);
         if !self.data.backlogs.is_empty() {
             self.data.tick(archived.ts);
             self.replay_into_backlogs(archived);
         }
-        self.hash = prefix.data(digest, archived.data);
-        self.hashes[hash_slot(archived.order)] = self.hash;
-        self.counters.numbered += 1;
     }
 
     /// Forgets a participant, with its backlog and cursors. A restore calls this where a sequence begins again, which

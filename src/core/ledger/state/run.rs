@@ -5,11 +5,12 @@
 //! **Invariant**: the ledger, with its hash, does not depend on where a run is split.
 //!
 //! **Where a run is split** (R-RUN). At admission: where credit, rights or the frame end, and at a request that is
-//! known or in flight. At delivery: at a promise, at another stream's entry, and after an entry that gets no new
-//! number. In a state transfer: wherever its source has stopped. Past a cut: into single entries, which are stamped
-//! again. Nothing waits for a run to fill.
+//! known or in flight. At delivery: at a promise, at another stream's entry, after an entry that gets no new
+//! number, and around a service's message, which decisions may follow. In a state transfer: wherever its source has
+//! stopped. Past a cut: into single entries, which are stamped again. Nothing waits for a run to fill.
 
 use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, Principal, RequestNo, SessionId};
+use ordain_wire::data::votes;
 use ordain_wire::frame::{Entries, EntryView as Entry, IdShare, Tail};
 use ordain_wire::snapshot::CELL;
 
@@ -47,6 +48,10 @@ impl Ledger {
             // The next entry may need the ring to grow too, so the run is split here.
             tail = None;
         }
+        let may_be_message = votes::has_magic(data);
+        if may_be_message {
+            tail = None;
+        }
         self.note_delivery(head);
         let frame_has_quota = format.share != IdShare::ALL;
         if self.quota.is_in_force() != frame_has_quota {
@@ -56,6 +61,9 @@ impl Ledger {
         if let DetailedOutcome::Refused(why) = verdict {
             core::hint::cold_path();
             self.counters.refused[usize::from(why.refusal().code()) - 1] += 1;
+        }
+        if may_be_message && matches!(verdict, DetailedOutcome::Numbered(_)) {
+            self.on_message(head, data);
         }
         verdict
     }
@@ -145,7 +153,13 @@ impl Ledger {
         let verdict = loop {
             let verdict = self.number(search, &entry, format.share, prefix, data);
             let DetailedOutcome::Numbered(_) = verdict else { break verdict };
+            let rest = tail.clone();
             let Some(next) = tail.next() else { break verdict };
+            if votes::has_magic(next.data) {
+                core::hint::cold_path();
+                *tail = rest;
+                break verdict;
+            }
             entry = next.behind(&entry, 1);
             data = next.data;
             self.note_delivery(&entry);

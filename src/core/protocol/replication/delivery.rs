@@ -16,6 +16,7 @@
 use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{Cause, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp, mutate};
 use ordain_wire::command::LeadingPiece;
+use ordain_wire::data::voting;
 use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Tail, TailEntry};
 
 use super::blocked::{Blocked, Delivery};
@@ -292,7 +293,7 @@ impl<W: Copy> Replica<W> {
     #[inline(always)]
     fn may_allocate_for(&self, entry: &EntryView<'_>, data: &[u8]) -> bool {
         let is_control = entry.participants.is_empty();
-        is_control || (!data.is_empty() && self.ledger.may_grow_for_data())
+        is_control || (!data.is_empty() && (self.ledger.may_grow_for_data() || voting::may_give_role(data)))
     }
 
     /// R-RUN: splits a run after the timestamp `end`, and wherever its entries need care one by one.

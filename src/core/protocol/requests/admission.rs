@@ -13,6 +13,7 @@
 //! and four round trips, or has had no stream for that long. In a sender's order (R-TURN), it admits a request only if
 //! the one before has a place or is in flight here, which saves work but proves nothing.
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId, mutate};
+use ordain_wire::data::voting;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
 
@@ -261,9 +262,15 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn prepare_for_data(&mut self, now: Now, new: &Submission<'_>) -> Result<(), Deferral> {
         let key = new.request.key();
+        let is_message = voting::addressee(new.request.participants, new.data).is_some();
+        if is_message && !self.ledger.decides_calls() {
+            // It would be numbered without effect. The ledger cannot refuse it, since a peer's may be older (R-RULES).
+            return Err(Deferral::new(Refusal::Overloaded, UNAVAILABLE));
+        }
         // A retry of a request in flight is not stamped again, and its first copy has passed these checks.
-        if new.data.len() > DATA_MAX && !self.in_flight.contains(&key) {
-            self.check_length(now, new.request.tx, new.since, new.data.len())?;
+        let is_too_long = new.data.len() > DATA_MAX && new.data.len() > self.data_max_for(is_message);
+        if is_too_long && !self.in_flight.contains(&key) {
+            self.judge_too_long(now, new.request.tx, new.since, new.data.len())?;
         }
         if self.ledger.data_limits().is_some() || self.in_flight.contains(&key) {
             return Ok(());
@@ -274,14 +281,17 @@ impl<W: Copy> Replica<W> {
         if self.begin_data(now) { Ok(()) } else { Err(Deferral::new(Refusal::Overloaded, NO_ROOM)) }
     }
 
-    /// R-TOO-LONG: applies this server's limit to a transaction with `len` bytes of data, if the transaction is new.
+    /// R-TOO-LONG: refuses a transaction whose `len` bytes of data exceed this server's limit, if it is new.
     /// One that may have got a place under a higher limit goes on, to be answered like any other repeat.
     ///
     /// Another server may have a higher limit, and may have admitted an earlier attempt. So no refusal is final.
-    pub(super) fn check_length(&self, now: Now, tx: TxId, token: Option<OrderNo>, len: usize) -> Result<(), Deferral> {
-        if len <= self.data_max() {
-            return Ok(());
-        }
+    pub(super) fn judge_too_long(
+        &self,
+        now: Now,
+        tx: TxId,
+        token: Option<OrderNo>,
+        len: usize,
+    ) -> Result<(), Deferral> {
         let too_long = Deferral::new(Cause::DataTooLong, NO_DELAY);
         mutate!(LimitRepeats in self.settings.mutation() => return Err(too_long));
         if !self.keeps_up_with_majority(now) || self.streams.may_hold_unawaited() {

@@ -9,6 +9,7 @@
 //! **Limits**: `write.data_max`, and what the ring of this server's stream holds beside its reserve (R-ROOM).
 use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, Refusal, Span, TxId};
 use ordain_wire::command::LeadingPiece;
+use ordain_wire::data::voting::MESSAGE_MAX;
 use ordain_wire::frame::Since;
 
 use super::in_flight::RequestKey;
@@ -27,6 +28,8 @@ pub struct UploadHead {
     pub since: Option<OrderNo>,
     /// The length of the whole data.
     pub len: usize,
+    /// It names an id that is reserved for votes, so it may be a service's message.
+    pub may_be_message: bool,
 }
 
 impl<W: Copy> Replica<W> {
@@ -40,6 +43,12 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn data_max(&self) -> usize {
         self.commands.data_max.min(self.data_max_of_ring())
+    }
+
+    /// The limit for one request. Services must be able to vote whatever `write.data_max` is.
+    pub(super) fn data_max_for(&self, is_message: bool) -> usize {
+        let for_messages = if is_message { MESSAGE_MAX.min(self.data_max_of_ring()) } else { 0 };
+        self.data_max().max(for_messages)
     }
 
     /// The most bytes of data that the ring of this server's stream can ever hold for one request.
@@ -56,7 +65,10 @@ impl<W: Copy> Replica<W> {
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
-        let Err(deferral) = self.check_length(now, upload.tx, upload.since, upload.len) else { return false };
+        if upload.len <= self.data_max_for(upload.may_be_message) {
+            return false;
+        }
+        let Err(deferral) = self.judge_too_long(now, upload.tx, upload.since, upload.len) else { return false };
         if self.refuses_all_requests() || self.is_owed_outcome(upload.key) {
             return false;
         }

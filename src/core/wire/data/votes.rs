@@ -1,7 +1,7 @@
 //! What servers know of votes (R-VOTERS): the id of a service's vote sequence, whose vote a transaction is, and the
 //! names of the cursors that accompany a replica's own.
 //!
-//! **Not here**: what a vote says. Only replicas read that.
+//! **Not here**: what a vote says. `voting` has that.
 
 use ordain_types::{NodeId, Participants};
 use siphasher::sip::SipHasher13;
@@ -37,10 +37,17 @@ pub fn any_reserved(participants: Participants<'_>) -> bool {
     participants.iter().any(|id| id >= FIRST_SEQUENCE)
 }
 
+/// Whether data begins like a vote, or like any other message of a vote sequence.
+#[inline(always)]
+#[must_use]
+pub fn has_magic(data: &[u8]) -> bool {
+    data.first_chunk() == Some(&MAGIC)
+}
+
 /// The service in whose name a transaction votes; `None` if it is no vote.
 #[must_use]
 pub fn voter(participants: impl IntoIterator<Item = NodeId>, data: &[u8]) -> Option<NodeId> {
-    if !data.starts_with(&MAGIC) {
+    if !has_magic(data) {
         return None;
     }
     service_of(participants.into_iter().next()?)

@@ -28,6 +28,8 @@
 //! | 24 | service time: the last timestamp, the length of all outages; whether archives relieve backlogs. After row 21, if the archive's format is required | 17 |
 //! | 25 | then in place of 22: the same; when it last moved; its timestamp in the archive; since when its backlog is full, whether it is, and whether its quota is a cap | 103 |
 //! | 26 | a server, the length of the long data that it has begun, and the next bytes of that; before the backlogs | 5, then up to [`PIECE_BYTES`] |
+//! | 27 | how many services there are; after row 23, and only if some participant has a role | 8 |
+//! | 28 | the next bytes of the roles and of the services' state, as `ledger::services::image` lays them out; after the rows 26 | 2, then up to [`PIECE_BYTES`] |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -76,6 +78,8 @@ mod row_type {
     pub(super) const SERVICE: u8 = 24;
     pub(super) const LONG_CURSOR: u8 = 25;
     pub(super) const JOIN: u8 = 26;
+    pub(super) const ROLES: u8 = 27;
+    pub(super) const ROLE_BYTES: u8 = 28;
 }
 
 /// Message type of SNAP, for errors.
@@ -285,6 +289,10 @@ pub enum Row {
     RecordData(RecordDataRow),
     /// The next bytes of a server's join buffer.
     Join(JoinRow),
+    /// How many services there are.
+    Roles(u64),
+    /// The next bytes of the roles, and of the state of the services.
+    RoleBytes(Piece),
     /// A registered participant.
     Backlog(BacklogRow),
     /// Cells of its backlog.
@@ -318,7 +326,8 @@ impl Row {
             Self::Quota(_) => QUOTA_LEN,
             Self::OwnedNode(..) => NODE_LEN + 2,
             Self::Ancestry(ancestry) => ancestry.len(),
-            Self::Ids(_) => 8,
+            Self::Ids(_) | Self::Roles(_) => 8,
+            Self::RoleBytes(bytes) => bytes.len(),
             Self::Required(_) => Features::LEN,
             Self::Id(..) => 8 + TxId::LEN,
             Self::Data(_) => DataRow::LEN,
@@ -381,6 +390,8 @@ impl Row {
                 .field(row.last)
                 .field(*owner),
             Self::Required(features) => f.field(row_type::REQUIRED).field(*features),
+            Self::Roles(services) => f.field(row_type::ROLES).field(*services),
+            Self::RoleBytes(bytes) => bytes.write(f.field(row_type::ROLE_BYTES)),
             Self::Ids(count) => f.field(row_type::IDS).field(*count),
             Self::Id(ts, tx) => f.field(row_type::ID).field(*ts).field(*tx),
             Self::Data(row) => f.field(row_type::DATA).field(*row),
@@ -563,7 +574,9 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         row_type::JOIN => {
             Row::Join(JoinRow { server: r.field("k")?, total: r.field("total")?, bytes: Piece::read(r)? })
         }
-        other => return Err(r.out_of_range("row type", other, row_type::HEAD.into(), row_type::JOIN.into())),
+        row_type::ROLES => Row::Roles(r.field("services")?),
+        row_type::ROLE_BYTES => Row::RoleBytes(Piece::read(r)?),
+        other => return Err(r.out_of_range("row type", other, row_type::HEAD.into(), row_type::ROLE_BYTES.into())),
     })
 }
 
@@ -608,6 +621,8 @@ mod tests {
             Row::Required(Features::IN_ORDER),
             Row::Ancestry(Ancestry::default().then(ordain_types::Cut::default())),
             Row::Join(JoinRow { server: ServerId::default(), total: 2_000, bytes: Piece::of(&[1; PIECE_BYTES]) }),
+            Row::Roles(2),
+            Row::RoleBytes(Piece::of(&[2; PIECE_BYTES])),
             Row::Ids(3),
             Row::Id(Timestamp::new(4), TxId::new([5; 16])),
             Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4, owner: 5 }),

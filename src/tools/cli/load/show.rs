@@ -392,6 +392,9 @@ fn remedy(refusal: &str) -> Option<&'static str> {
                 "a single transaction would fill more than half of a participant's backlog quota; raise the quota with \
                  `ordain participant add --quota`, or send smaller payloads"
             }
+            Cause::NoRole(_) => {
+                "some of these participants are services, and others have no role; use ids that are not services"
+            }
             Cause::OutOfTurn => {
                 "an earlier request failed, and with --in-order, that also fails all later requests in flight"
             }

@@ -12,7 +12,8 @@ use ordain_protocol::ledger::InSession;
 use ordain_protocol::replica::{Now, Replica};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::requests::long_data::UploadHead;
-use ordain_types::{DATA_MAX, LocalTime, Span};
+use ordain_types::{DATA_MAX, LocalTime, Participants, Span};
+use ordain_wire::data::votes;
 
 pub(in crate::order) use self::buffers::LongData;
 use self::buffers::{BUFFERS, Buffers, Contents, UploadId};
@@ -102,7 +103,8 @@ fn begin(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Wa
     if out.uploads.is_of_refused_attempt(now.local, id, slot.is_retry) {
         return;
     }
-    let head = UploadHead { key: id.key, tx: slot.tx, since: slot.since, len: slot.piece().total };
+    let may_be_message = votes::any_reserved(Participants::new(slot.payload()));
+    let head = UploadHead { key: id.key, tx: slot.tx, since: slot.since, len: slot.piece().total, may_be_message };
     let is_too_long = replica.refuse_upload_if_too_long(now, &head, waiter, out);
     if is_too_long {
         out.uploads.note_refusal(now.local, id, slot.is_retry);

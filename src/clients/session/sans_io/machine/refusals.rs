@@ -22,6 +22,10 @@ const SESSION_TTL_MIN: Span = Span::secs(1);
 /// How long a request that a majority refuses waits for a silent server. That may only have paused, and its refusal
 /// spares the program an undecided transaction.
 const PAUSE_MAX: Span = Span::millis(500);
+/// How long a request waits before it asks again whether its participants have roles.
+const ROLE_PAUSE: Span = Span::millis(100);
+/// It stops asking so long before its timeout, since an attempt without a reply would leave it undecided.
+const ROLE_MARGIN: Span = Span::millis(250);
 
 /// The refusal in the form in which the program is told of it.
 fn to_verdict(refused: &Refused) -> RefusalDetails {
@@ -175,7 +179,28 @@ impl Machine {
             // The client keeps its order, and an older request is still open. Only the oldest fails over or ends.
             return self.on_follower_refused(now, server, slot, verdict);
         }
+        let is_time_left = now.plus(ROLE_PAUSE).plus(ROLE_MARGIN) < self.times_out(slot);
+        if matches!(cause, Some(Cause::NoRole(_))) && refused.is_final && self.config.insist && is_time_left {
+            return self.wait_for_role(now, slot);
+        }
         self.act_on_refusal(now, server, slot, refused, sink);
+    }
+
+    /// R-ROLES: a participant without a role may be a service that is starting, so the request is tried again.
+    ///
+    /// The ledger remembers the refusal, which proves that the request has no place, but also means that only a new
+    /// number is judged afresh. Requests pause only with a number. So this one pauses, is refused once more from the
+    /// session's memory, and then gets its new number.
+    fn wait_for_role(&mut self, now: LocalTime, slot: u32) {
+        let flight = self.pool.get_mut(slot);
+        flight.settle_all_attempts();
+        if !std::mem::replace(&mut flight.has_paused_for_role, true) {
+            return self.back_off(slot, now, ROLE_PAUSE);
+        }
+        flight.has_paused_for_role = false;
+        // The requests behind it are out of turn for good, so all go on in a new chain.
+        self.order.is_broken |= self.order.is_on;
+        self.renumber(slot);
     }
 
     /// Handles `window_exceeded`: retries the request if an archive may know its place, or else ends it as unanswered.
@@ -393,6 +418,10 @@ impl Machine {
     /// Takes a request out of its session, in which it can get no place, to wait for another number.
     pub(super) fn retry_with_new_number(&mut self, slot: u32) {
         self.pool.get_mut(slot).moves += 1;
+        self.renumber(slot);
+    }
+
+    fn renumber(&mut self, slot: u32) {
         if self.order.is_on {
             self.evict_all(slot);
             return;

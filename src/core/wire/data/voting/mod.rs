@@ -16,14 +16,14 @@ mod decision;
 mod entry;
 mod fields;
 
-use ordain_types::{NodeId, OrderNo, Participants};
+use ordain_types::{NodeId, OrderNo, Participants, Principal};
 
 pub use self::decision::{Decision, Failure, FailureCause, Hint, Note, Standing, Verdict};
 pub use self::entry::{Answer, Entry, VerdictsRead};
 pub use self::fields::List;
 use self::fields::{Input, Output};
 use super::cursor::NAME_MAX;
-use super::votes::MAGIC;
+use super::votes::{self, FIRST_SEQUENCE, MAGIC};
 
 /// The version of the messages, and of the rules by which the ledger decides. Replay fixes those rules for ever.
 pub const FORMAT: u8 = 2;
@@ -37,6 +37,40 @@ pub const VERDICT_MAX: usize = 8_192;
 pub const VERDICTS_READ_MAX: usize = 6 * VERDICT_MAX;
 /// The most bytes of the reason for a failure.
 pub const REASON_MAX: usize = 1_024;
+/// The most bytes of a replica's name.
+pub const REPLICA_NAME_MAX: usize = NAME_MAX;
+/// The most bytes of a message that a client sends, which is a vote. `write.data_max` does not limit messages.
+pub const MESSAGE_MAX: usize = MAGIC.len() + 2 + (2 + NAME_MAX) + 2 * 8 + ENTRIES_BYTES_MAX;
+/// The most vetoes that wait for their turn at one service.
+pub const VETOES_MAX: usize = 16;
+/// The sender of every decision. No key has this principal, so a decision from any other sender is a forgery.
+pub const LEDGER: Principal = Principal::new(0);
+
+/// The part of a transaction's data that follows the format, if that is this one.
+#[inline]
+fn body_of(data: &[u8]) -> Option<&[u8]> {
+    data.strip_prefix(&MAGIC)?.strip_prefix(&[FORMAT])
+}
+
+/// The service that a transaction concerns, if it claims to be a message of this format. It may still be invalid.
+#[must_use]
+pub fn addressee(participants: Participants<'_>, data: &[u8]) -> Option<NodeId> {
+    body_of(data)?;
+    votes::service_of(participants.get(0)?)
+}
+
+/// Whether data begins like a hello, or like a declaration of observers.
+#[inline]
+#[must_use]
+pub fn may_give_role(data: &[u8]) -> bool {
+    matches!(body_of(data), Some([b'H' | b'O', ..]))
+}
+
+/// The vote sequence on which the observers from `first` on are declared: that of `first`, if it has one.
+#[must_use]
+pub fn sequence_for_observers(first: NodeId) -> NodeId {
+    votes::sequence_of(first).unwrap_or(FIRST_SEQUENCE)
+}
 
 /// A transaction of a vote sequence. It concerns the service whose sequence is its only participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +143,7 @@ impl<'a> Message<'a> {
     /// The message in a transaction's data; `None` if that is anything else.
     #[must_use]
     pub fn parse(data: &'a [u8]) -> Option<Self> {
-        let mut input = Input(data.strip_prefix(&MAGIC)?.strip_prefix(&[FORMAT])?);
+        let mut input = Input(body_of(data)?);
         let message = match input.byte()? {
             b'H' => Self::Hello { replica: input.text(NAME_MAX)?, process: input.word()? },
             b'R' => Self::Rival(input.word()?),
