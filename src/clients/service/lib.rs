@@ -4,6 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | `store`, `record`, `call` | what the user implements, stores and gets |
+//! | `replica` | runs the waiting calls, votes, and commits what was decided |
 //! | `run` | runs the user's function once |
 //! | `ids` | recognises a repeated id |
 //! | `position` | what a store knows of its service's decisions |
@@ -14,6 +15,7 @@ mod call;
 mod ids;
 mod position;
 mod record;
+mod replica;
 mod run;
 mod stop;
 mod store;
@@ -21,6 +23,7 @@ mod store;
 pub use self::call::{Call, Received, VerdictError, Verdicts};
 pub use self::position::VotePosition;
 pub use self::record::{Record, escaped};
+pub use self::replica::{Options, Peer, Presence, ServiceReplica, Step};
 pub use self::run::{Program, shortened};
 pub use self::stop::{Difference, Stop};
 pub use self::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};
