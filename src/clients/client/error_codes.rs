@@ -396,7 +396,7 @@ impl From<ServeError> for Error {
             ServeError::Outcome(error) => error.into(),
             ServeError::Io(error) => error.into(),
             ServeError::Vote(error) => error.into(),
-            ServeError::Together(_) | ServeError::NameInUse(_) => Self::argument(""),
+            ServeError::Together(_) | ServeError::Unfit(_) | ServeError::NameInUse(_) => Self::argument(""),
             _ => Self::new(Code::Store, ""),
         };
         Self { text, may_have_place: false, ..error }

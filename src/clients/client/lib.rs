@@ -44,9 +44,7 @@ pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket
 pub use self::query::{CursorOptions, QueryError, Reader, Registry, RegistryError};
 pub use self::random::seed;
 pub use self::service::{
-    BatchLost, Call, CallFailed, Commit, Difference, FailCallError, Failure, FreshError, FreshReader, FreshStep,
-    FreshWait, KEEP_RESULTS, Record, ServeError, Service, Store, StoreError, StoredId, Tentative, TrialStart,
-    VerdictError, Verdicts,
+    FailCallError, FreshError, FreshReader, FreshStep, FreshWait, KEEP_RESULTS, ServeError, Service,
 };
 pub use self::subscription::{
     AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,
@@ -55,5 +53,6 @@ pub use self::tx_host::{
     AsyncClient, CallError, Client, OpenError, Options, OrderError, Place, PlacePart, Provisional, RetryId,
     RetryIdError, SendError, SendId, Sent, WaitFor, split_results,
 };
+pub use ordain_service::{Call, Commit, Difference, Failure, Kept, Record, Store, StoreError, StoredId};
 pub use ordain_session::retry_token::{RetryToken, RetryTokenError};
 pub use ordain_session::sans_io::{Ask, Choice, Handle, Proof, SubmitError};

@@ -23,7 +23,7 @@ mod store;
 pub use self::call::{Call, Received, VerdictError, Verdicts};
 pub use self::position::VotePosition;
 pub use self::record::{Record, escaped};
-pub use self::replica::{Options, Peer, Presence, ServiceReplica, Step};
+pub use self::replica::{Options, Peer, Presence, ServiceReplica, Step, decision_in};
 pub use self::run::{Program, shortened};
 pub use self::stop::{Difference, Stop};
 pub use self::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};

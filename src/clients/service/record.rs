@@ -28,6 +28,7 @@ pub(crate) fn original_in(reason: &str) -> Option<OrderNo> {
 }
 
 /// The reason of a failure, changed if it would be taken for a repeat or a decline.
+#[must_use]
 pub fn escaped(reason: String) -> String {
     if reason.starts_with(REPEATS) { format!("failed with {reason}") } else { decline::escaped(reason) }
 }

@@ -135,6 +135,16 @@ pub enum Fix {
     NoticeMissedPages,
     /// A service's replica gives a result only when it is durable.
     AnswerAfterCommit,
+    /// R-SERVE: a replica answers a call only once its checksum has equalled a decision's.
+    AnswerAfterComparison,
+    /// R-SERVE: a replica commits only decided calls.
+    CommitOnlyDecided,
+    /// R-ASSUME: a replica undoes a call that has failed.
+    UndoFailedCall,
+    /// R-VERDICT: a call's digest covers the verdicts that it has read.
+    CompareVerdictsRead,
+    /// R-KEEP-VOTES: a replica stops if it has missed a decision that it needs.
+    RequireAllDecisions,
     /// A vote is void if its service has voted on one of its calls.
     FirstVoteCounts,
     /// A replica votes only when its earlier calls are decided.

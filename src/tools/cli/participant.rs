@@ -5,9 +5,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ordain_client::{
-    CallFailed, CursorOptions, FailCallError, Registry, RegistryError, SendError, ServeError, SubscriptionError,
-};
+use ordain_client::{CursorOptions, FailCallError, Registry, RegistryError, SendError, ServeError, SubscriptionError};
 use ordain_os::clock;
 use ordain_server::config::units::{self, Measure};
 use ordain_stats::backlogs::{Lag, size};
@@ -311,7 +309,7 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     // This read checks the key's right, and the instance. In another instance, the number may be that of another call.
     let mut reader = at.expected.reader(&cluster, config.as_ref(), None, at.timeout)?;
     let (batch, _) = reader.read(Lookup::Participant(service, seq), 1)?;
-    let failed = cluster.with_instance(reader.instance()).fail_call(service, seq, reason, at.timeout)?;
+    cluster.with_instance(reader.instance()).fail_call(service, seq, reason, at.timeout)?;
     if let Some(call) = batch.iter().find(|call| call.seq == seq) {
         let mut line = Vec::new();
         let as_json = false;
@@ -319,13 +317,6 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
         out::text(String::from_utf8_lossy(&line))?;
     }
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
-    if failed == CallFailed::UnlessTried {
-        out::line(format_args!(
-            "However, the call may still succeed. A replica may already have run it speculatively while waiting for an \
-             earlier multi-shard call. In that case, the replica's result overrides this command. To check, restart \
-             the replicas and run this command again. The command reports an error if the call has succeeded."
-        ))?;
-    }
     Ok(())
 }
 

@@ -1,241 +1,200 @@
-//! Gives a replica's results and verdicts, and asks for those of others.
+//! Gives a replica's results, tells callers why one is late, and probes the shards that the replica waits for.
 //!
 //! A replica says that a result has expired if it has finished the call, has no record of it, and has finished another
 //! that is `keep_results` newer (R-OUTCOME).
-use std::collections::{BTreeMap, VecDeque};
+//! **Limits**: [`LOOKUPS_MAX`] questions wait for the store.
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use ordain_types::{Instance, NodeId, OrderNo, Span, Timestamp};
+use ordain_service::{Presence, Record, ServiceReplica, Store};
+use ordain_types::{Instance, LocalTime, NodeId, Span, Timestamp};
 
 use super::error::ServeError;
-use super::settings::Settings;
-use super::store::{Record, Store};
 use crate::io_thread::lock;
+use crate::outcomes::Question;
 use crate::outcomes::blocking::Outcomes;
-use crate::outcomes::decline;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::responder::Reply;
-use crate::outcomes::ticket::Ticket;
-use crate::subscription::batch::Transaction;
 
-/// The numbers of the outcomes that a service gives.
+/// The number of the only outcome that a service gives.
 pub(super) const RESULT: u8 = 0;
-pub(super) const VERDICT: u8 = 1;
-/// The most records that are looked up between two batches.
 const LOOKUPS_MAX: usize = 1_000;
-
-/// An outcome, or the reason of the failure in its place.
-type Outcome = Result<Vec<u8>, String>;
+/// Most questions come just before their results. So only a replica that has not committed for this long explains.
+const EXPLAIN_AFTER: Span = Span::millis(100);
+/// How long a probe waits for the shard, and the least time from one to the next.
+pub(super) const PROBE_WAIT: Span = Span::millis(300);
 
 /// What another thread gives during a long call.
-pub(super) type Unsettled = Arc<Mutex<GivenRecords>>;
+pub(super) type LastGiven = Arc<Mutex<GivenRecords>>;
 
 #[derive(Debug)]
 pub(super) struct GivenRecords {
     /// The instance in which they hold.
     pub(super) instance: Instance,
-    /// The records that were given, but are not yet settled, oldest first.
-    pub(super) records: VecDeque<Record>,
-}
-
-/// The last calls whose outcomes may be given.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Through {
-    pub(super) results: OrderNo,
-    pub(super) verdicts: OrderNo,
-    /// The timestamp up to which a missing result has expired.
-    pub(super) expired: Timestamp,
-}
-
-#[derive(Debug)]
-enum Question {
-    Open(u32),
-    Answered(Outcome),
+    /// Those of the last batch, oldest first.
+    pub(super) records: Vec<Record>,
 }
 
 #[derive(Debug)]
 pub(super) struct Answers {
     pub(super) outcomes: Outcomes,
-    /// Committed records that are yet to be given, oldest first.
-    pub(super) committed: VecDeque<Record>,
-    /// The last of those whose verdict was given ahead of its result.
-    verdicts_given: OrderNo,
-    pub(super) unsettled: Unsettled,
-    /// The questions about the current call, by participant and number.
-    questions: BTreeMap<(NodeId, u8), Question>,
-    /// The current call's verdict, if that has left. It is stored only with the result.
-    sent_verdict: Option<(Ticket, Vec<u8>)>,
+    pub(super) last_given: LastGiven,
+    /// The questions about results that `outcomes` no longer has in memory.
+    lookups: BTreeSet<Question>,
+    /// When the replica last gave a result, or had no work.
+    moved_at: LocalTime,
+    probes: BTreeMap<NodeId, Probe>,
+}
+
+/// The last question to a shard that is awaited.
+#[derive(Debug)]
+struct Probe {
+    /// Its id, until it has ended.
+    question: Option<u32>,
+    asked_at: LocalTime,
 }
 
 impl Answers {
     pub(super) fn new(outcomes: Outcomes) -> Self {
         Self {
             outcomes,
-            committed: VecDeque::new(),
-            verdicts_given: OrderNo::default(),
-            unsettled: Arc::new(Mutex::new(GivenRecords { instance: Instance::NONE, records: VecDeque::new() })),
-            questions: BTreeMap::new(),
-            sent_verdict: None,
+            last_given: Arc::new(Mutex::new(GivenRecords { instance: Instance::NONE, records: Vec::new() })),
+            lookups: BTreeSet::new(),
+            moved_at: LocalTime::default(),
+            probes: BTreeMap::new(),
         }
-    }
-
-    /// An outcome of the current call, once it has come. The first use asks for it.
-    pub(super) fn ask(
-        &mut self,
-        call: &Transaction<'_>,
-        participant: NodeId,
-        number: u8,
-    ) -> Result<Option<Outcome>, OutcomeError> {
-        let key = (participant, number);
-        let id = match self.questions.get(&key) {
-            Some(Question::Answered(outcome)) => return Ok(Some(outcome.clone())),
-            Some(Question::Open(id)) => *id,
-            None => self.outcomes.ask(&call.ticket(), participant, number, Span::new(u64::MAX))?,
-        };
-        let outcome = match self.outcomes.take(id) {
-            None => None,
-            Some(Ok(bytes)) => Some(Ok(bytes)),
-            Some(Err(OutcomeError::Failed(reason))) => Some(Err(reason)),
-            Some(Err(OutcomeError::Declined(text))) => Some(Err(decline::reason_of(&text))),
-            // An expired outcome is no failure of the call. Another replica may have it, so the next use asks again.
-            Some(Err(OutcomeError::Expired)) => {
-                self.questions.remove(&key);
-                return Ok(None);
-            }
-            Some(Err(error)) => {
-                self.questions.remove(&key);
-                return Err(error);
-            }
-        };
-        self.questions.insert(key, outcome.clone().map_or(Question::Open(id), Question::Answered));
-        Ok(outcome)
-    }
-
-    pub(super) fn send_verdict(&mut self, ticket: Ticket, verdict: Vec<u8>) -> Result<(), OutcomeError> {
-        self.outcomes.queue(&ticket, VERDICT, Ok(&verdict))?;
-        self.sent_verdict = Some((ticket, verdict));
-        Ok(())
-    }
-
-    pub(super) fn sent_verdict(&self) -> Option<&Vec<u8>> {
-        self.sent_verdict.as_ref().map(|(_, verdict)| verdict)
-    }
-
-    pub(super) fn note_settled(&self, through: OrderNo) {
-        let mut unsettled = lock(&self.unsettled);
-        let count = unsettled.records.partition_point(|record| record.order() <= through);
-        unsettled.records.drain(..count);
     }
 
     /// R-SAME-INSTANCE: a start has verified the store against this instance. Nothing is answered during a start.
     pub(super) fn begin_in(&mut self, instance: Instance) {
         self.outcomes.answer_only(instance);
-        let mut unsettled = lock(&self.unsettled);
-        assert!(unsettled.records.is_empty(), "a start follows a reset");
-        unsettled.instance = instance;
+        *lock(&self.last_given) = GivenRecords { instance, records: Vec::new() };
     }
 
     /// Forgets all that a restore may have changed. The responder's memory follows in [`Self::begin_in`].
     pub(super) fn reset(&mut self) {
-        self.end_call();
-        self.committed.clear();
-        self.verdicts_given = OrderNo::default();
-        lock(&self.unsettled).records.clear();
-    }
-
-    /// Forgets the current call.
-    pub(super) fn end_call(&mut self) {
-        self.sent_verdict = None;
-        while let Some((_, question)) = self.questions.pop_first() {
-            if let Question::Open(id) = question {
-                self.outcomes.cancel(id);
-            }
+        self.lookups.clear();
+        lock(&self.last_given).records.clear();
+        for id in std::mem::take(&mut self.probes).into_values().filter_map(|probe| probe.question) {
+            self.outcomes.cancel(id);
         }
     }
 
-    pub(super) fn give(&mut self, settings: &Settings, record: &Record) -> Result<(), OutcomeError> {
-        give_result(&mut self.outcomes, settings, record)?;
-        give_verdict(&mut self.outcomes, record)
-    }
-
-    /// Gives the verdicts, up to `through`, of committed calls whose results may not be given yet.
-    fn give_verdicts_ahead(&mut self, through: OrderNo) -> Result<(), OutcomeError> {
-        let first = self.committed.partition_point(|record| record.order() <= self.verdicts_given);
-        for record in self.committed.range(first..).take_while(|record| record.order() <= through) {
-            give_verdict(&mut self.outcomes, record)?;
-            self.verdicts_given = record.order();
-        }
-        Ok(())
-    }
-
-    /// Gives the new outcomes, and answers the questions about those that `outcomes` no longer has in memory. A
-    /// question about a later call is dropped, and its asker repeats it.
+    /// Gives the new results, and answers the questions that have come.
     pub(super) fn answer(
         &mut self,
-        settings: &Settings,
+        replica: &mut ServiceReplica,
         store: &mut dyn Store,
-        through: Through,
+        now: LocalTime,
     ) -> Result<(), ServeError> {
-        while self.committed.front().is_some_and(|record| record.order() <= through.results)
-            && let Some(record) = self.committed.pop_front()
-        {
-            self.give(settings, &record)?;
-            lock(&self.unsettled).records.push_back(record);
+        if !replica.is_batch_open() {
+            self.give_new_results(replica, store, now)?;
         }
-        self.give_verdicts_ahead(through.verdicts)?;
+        if !replica.is_busy() {
+            self.moved_at = now;
+        }
+        let is_held_up = now.since(self.moved_at) >= EXPLAIN_AFTER || replica.room_for_calls() == 0;
         for _ in 0..LOOKUPS_MAX {
             let Some(question) = self.outcomes.next_question()? else { break };
-            let last_order = if question.number == RESULT { through.results } else { through.verdicts };
-            // The current call has no record or result yet. Any question about it gets all that there is so far: the
-            // verdict, from memory.
-            if let Some((ticket, verdict)) = &self.sent_verdict
-                && ticket.order() == question.order
-            {
-                self.outcomes.queue(ticket, VERDICT, Ok(verdict))?;
-            } else if matches!(question.number, RESULT | VERDICT) && question.order <= last_order {
-                self.answer_from_store(settings, store, question, through.expired)?;
+            if question.number != RESULT {
+                continue;
             }
+            // A question that is dropped here is repeated by its asker.
+            if question.order <= replica.position().compared && self.lookups.len() < LOOKUPS_MAX {
+                self.lookups.insert(question);
+            } else if is_held_up {
+                self.outcomes.tell_waiting(question, &replica.why_waiting(question.order));
+            }
+        }
+        if !replica.is_batch_open() {
+            while let Some(question) = self.lookups.pop_first() {
+                self.look_up(question, store, replica.expired_through())?;
+            }
+        } else if !self.lookups.is_empty() {
+            replica.on_store_wanted();
         }
         self.outcomes.flush();
         Ok(())
     }
 
-    /// Answers with the stored record of the call. `expired` is the time up to which a missing result has expired.
-    fn answer_from_store(
+    fn give_new_results(
         &mut self,
-        settings: &Settings,
+        replica: &mut ServiceReplica,
         store: &mut dyn Store,
-        question: crate::outcomes::Question,
-        expired: Timestamp,
+        now: LocalTime,
     ) -> Result<(), ServeError> {
-        match store.find(question.order)? {
-            Some(record) if question.number == RESULT => give_result(&mut self.outcomes, settings, &record)?,
-            Some(record) => self.outcomes.queue(&record.ticket, VERDICT, record.verdict())?,
-            None if question.number == RESULT => self.outcomes.tell_expired(question, expired),
-            None => {}
+        let mut given = Vec::new();
+        while let Some(record) = replica.next_answer() {
+            self.moved_at = now;
+            // If a repeat's original has expired, its caller hears that when it asks.
+            if let Some(record) = with_outcome_of_original(record, store)? {
+                give(&mut self.outcomes, &record)?;
+                given.push(record);
+            }
+        }
+        if !given.is_empty() {
+            lock(&self.last_given).records = given;
+        }
+        Ok(())
+    }
+
+    /// Answers with the stored record of the call. `expired` is the time up to which a missing result has expired.
+    fn look_up(&mut self, question: Question, store: &mut dyn Store, expired: Timestamp) -> Result<(), ServeError> {
+        let Some(record) = store.find(question.order)? else {
+            self.outcomes.tell_expired(question, expired);
+            return Ok(());
+        };
+        match with_outcome_of_original(record, store)? {
+            Some(record) => give(&mut self.outcomes, &record)?,
+            None => self.outcomes.tell_expired(question, Timestamp::new(u64::MAX)),
+        }
+        Ok(())
+    }
+
+    /// Tells the replica what its probes have found, and begins the next ones.
+    pub(super) fn probe(&mut self, replica: &mut ServiceReplica, now: LocalTime) -> Result<(), ServeError> {
+        for (shard, probe) in &mut self.probes {
+            if let Some(outcome) = probe.question.and_then(|id| self.outcomes.take(id)) {
+                probe.question = None;
+                if let Some(presence) = presence_in(outcome) {
+                    replica.on_probe(*shard, presence, now);
+                }
+            }
+        }
+        self.probes.retain(|_, probe| probe.question.is_some() || now.since(probe.asked_at) < PROBE_WAIT);
+        for (shard, ticket) in replica.probes() {
+            if let Entry::Vacant(vacant) = self.probes.entry(shard) {
+                let question = Some(self.outcomes.ask(ticket, shard, RESULT, PROBE_WAIT)?);
+                vacant.insert(Probe { question, asked_at: now });
+            }
         }
         Ok(())
     }
 }
 
-pub(super) fn give_result(outcomes: &mut Outcomes, settings: &Settings, record: &Record) -> Result<(), OutcomeError> {
-    let reply = Reply { outcome: record.result(), declined_by: decliner_of(settings, record), is_decided: false };
+/// What the end of a probe says about its shard, if anything.
+fn presence_in(outcome: Result<Vec<u8>, OutcomeError>) -> Option<Presence> {
+    match outcome {
+        Err(OutcomeError::Unattended(_)) => Some(Presence::Absent),
+        Err(OutcomeError::Stalled(text)) => Some(Presence::Waiting(text)),
+        // The servers may be down, or the shard's replica may be starting.
+        Err(OutcomeError::Timeout) => None,
+        _ => Some(Presence::Answering),
+    }
+}
+
+/// R-ID-ONCE: a repeat has the outcome of its original. `None` if that has expired.
+fn with_outcome_of_original(record: Record, store: &mut dyn Store) -> Result<Option<Record>, ServeError> {
+    let Some(original) = record.original() else { return Ok(Some(record)) };
+    let mut found = store.find(original)?;
+    if let Some(found) = &mut found {
+        found.ticket = record.ticket;
+    }
+    Ok(found)
+}
+
+pub(super) fn give(outcomes: &mut Outcomes, record: &Record) -> Result<(), OutcomeError> {
+    let reply = Reply { outcome: record.result(), declined_by: record.declined_by, is_decided: true };
     outcomes.queue_reply(&record.ticket, RESULT, reply)
-}
-
-/// The shard that has declined a call, as far as its record tells.
-fn decliner_of(settings: &Settings, record: &Record) -> Option<NodeId> {
-    if !record.is_declined() {
-        return None;
-    }
-    let is_partner = |id: &NodeId| *id != settings.service && settings.together.shards.contains(id);
-    let may_be_partners_decline = record.ticket.participants.iter().any(is_partner);
-    if may_be_partners_decline { record.declined_by } else { Some(settings.service) }
-}
-
-fn give_verdict(outcomes: &mut Outcomes, record: &Record) -> Result<(), OutcomeError> {
-    if record.ticket.participants.len() > 1 {
-        outcomes.queue(&record.ticket, VERDICT, record.verdict())?;
-    }
-    Ok(())
 }

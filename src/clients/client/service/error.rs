@@ -2,32 +2,16 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use ordain_types::OrderNo;
+use ordain_service::{Difference, Stop, StoreError};
+use ordain_types::{NodeId, OrderNo};
 use ordain_wire::data::cursor::CursorId;
 
-use super::store::{BatchLost, StoreError};
+use super::settings::Settings;
 use crate::outcomes::error::OutcomeError;
 use crate::query::error::QueryError;
 use crate::query::registry::RegistryError;
 use crate::subscription::error::SubscriptionError;
 use crate::tx_host::send_error::SendError;
-
-/// How a replica differs from what its service has decided.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Difference {
-    /// Its function has failed or declined for this reason, but another replica has applied the call.
-    Raised(String),
-    /// It has applied a call that has failed.
-    AppliedFailedCall,
-    /// Its result, decline or verdict is not that of the replica which voted first.
-    OtherResults,
-    /// It has read another verdict of some shard than the replica which voted first.
-    OtherVerdicts,
-    /// Like [`Difference::OtherResults`], and it has declined one of the compared calls. Perhaps only that text
-    /// differs.
-    OtherResultsOrDeclines,
-}
 
 /// Why a replica has stopped. Its store has the state of its last commit, once what is open has been rolled back.
 #[non_exhaustive]
@@ -39,7 +23,7 @@ pub enum ServeError {
     Subscription(SubscriptionError),
     /// The cursor does not exist, and cannot be added.
     Cursor(RegistryError),
-    /// Results cannot be given, or a verdict cannot come.
+    /// Results cannot be given.
     Outcome(OutcomeError),
     /// A socket failed, or the wait was interrupted.
     Io(io::Error),
@@ -52,18 +36,27 @@ pub enum ServeError {
     },
     /// An earlier process still runs under this replica's name.
     NameInUse(CursorId),
-    /// A declaration of [shards that commit together](crate::Service::together) is wrong.
+    /// The list in [`together`](crate::Service::together) is wrong.
     Together(String),
     /// The servers refuse the replica's votes.
     Vote(SendError),
-    /// The servers no longer have the votes on the calls that the replica has yet to apply.
+    /// The servers no longer have the decisions on the calls that the replica has yet to apply.
     VotesGone,
+    /// The function needs a verdict that a participant gave under an earlier release, when it committed separately.
+    VerdictGone {
+        /// The call's order number.
+        order: OrderNo,
+        /// That participant.
+        participant: NodeId,
+    },
+    /// The participant cannot be a service, for this reason.
+    Unfit(String),
 }
 
 impl ServeError {
     /// Whether the replica reports this stop to the servers.
     pub(super) const fn is_reported(&self) -> bool {
-        matches!(self, Self::Differs { .. } | Self::NameInUse(_) | Self::Together(_) | Self::VotesGone)
+        matches!(self, Self::Differs { .. } | Self::NameInUse(_) | Self::VotesGone | Self::VerdictGone { .. })
     }
 
     /// Whether the order lacks something that the replica has read. Its store may be fine.
@@ -76,17 +69,18 @@ impl ServeError {
         )
     }
 
-    /// Whether the servers no longer have some calls or votes.
-    pub(super) const fn is_gone(&self) -> bool {
-        matches!(self, Self::VotesGone | Self::Subscription(SubscriptionError::Gone { .. }))
-    }
-
     pub(super) const fn is_missing_cursor(&self) -> bool {
         matches!(self, Self::Subscription(SubscriptionError::NoCursor(_)))
     }
 
-    pub(super) fn is_lost_batch(&self) -> bool {
-        matches!(self, Self::Store(error) if error.is::<BatchLost>())
+    pub(super) fn of_stop(stop: Stop, settings: &Settings) -> Self {
+        match stop {
+            Stop::Store(error) => Self::Store(error),
+            Stop::Differs(order, how) => Self::Differs { order, how },
+            Stop::NameInUse => Self::NameInUse(settings.cursor),
+            Stop::VotesGone => Self::VotesGone,
+            Stop::VerdictGone(order, participant) => Self::VerdictGone { order, participant },
+        }
     }
 
     pub(super) fn of_registry(error: RegistryError) -> Self {
@@ -119,8 +113,8 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "another shard gave different verdicts to this replica and to the replica that voted first, at or before \
-             transaction {order}. The fault is in that shard, so repair it first. Then {REBUILD}. {TRUST}"
+            "on transaction {order}, its function asks for a verdict that the replica whose vote counted did not need. \
+             Restart this replica with the same code as the others, or {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
@@ -130,7 +124,7 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
              calls were also declined with the old text. If you reworded nothing, follow \"A replica has stopped\" in \
              docs/operate/services.md"
         ),
-        Difference::OtherResults => write!(
+        _ => write!(
             f,
             "its results up to transaction {order} differ from those of the replica that voted first. Make the \
              function deterministic, and {REBUILD}. {TRUST}"
@@ -156,10 +150,6 @@ impl fmt::Display for ServeError {
                 )
             }
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
-            Self::Outcome(OutcomeError::Changed) => f.write_str(
-                "the function gave a different verdict when it ran again for the same transaction; make the function \
-                 deterministic",
-            ),
             Self::Outcome(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket error: {error}"),
             Self::Differs { order, how } => write_difference(f, *order, how),
@@ -168,10 +158,18 @@ impl fmt::Display for ServeError {
                 "another process already runs under this replica's name ({cursor}); give each replica a unique name"
             ),
             Self::Together(text) => f.write_str(text),
+            Self::Unfit(why) => write!(f, "this participant cannot be a service: {why}"),
+            Self::VerdictGone { order, participant } => write!(
+                f,
+                "on transaction {order}, the function needs the verdict that participant {participant} gave under an \
+                 earlier release, and the servers do not have it. Start this replica from a copy of a store that has \
+                 applied that transaction. If there is none, run `ordain participant fail` for the call, and undo its \
+                 effects at participant {participant} with a compensating call"
+            ),
             Self::Vote(error) => write!(f, "this replica cannot vote: {error}"),
             Self::VotesGone => write!(
                 f,
-                "this replica is too far behind to catch up: it needs votes that the servers \
+                "this replica is too far behind to catch up: it needs decisions that the servers \
                  no longer have; {REBUILD}"
             ),
         }

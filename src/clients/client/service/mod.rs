@@ -1,64 +1,49 @@
 //! A replica of a service: applies a participant's transactions with the user's function, and gives their results.
-//! Replicas agree through the order, by votes. `docs/internals/services.md` has the rules.
+//! The crate `service` has its logic, and this module connects that to the servers. `docs/internals/services.md` has
+//! the rules.
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod`, `call`, `store`, `error` | what the user sees |
-//! | `settings`, `together` | what a replica was told |
-//! | `start`, `search` | checks the store, adds the cursors, and finds the first vote to read |
-//! | `replica` | the loop |
-//! | `attempt` | takes one call to its end: runs the function, doubts, and waits for other shards |
-//! | `speculation` | tries many calls at once, for one vote on them all |
-//! | `batch` | what is committed, and which earlier calls are repeated |
-//! | `answers`, `presence` | results and verdicts; listening during a long call |
-//! | `vote`, `tally`, `audit` | without I/O: the messages, what they decide, and whether this replica agrees |
-//! | `voter`, `peers` | reads and sends the messages; lists the other replicas |
-//! | `veto`, `standstill` | the operator's no; what a service that stands still waits for |
+//! | `mod`, `error`, `settings` | what the user sees, and has chosen |
+//! | `driver` | the loop |
+//! | `start`, `upgrade` | checks the store and adds the cursors; follows the votes of earlier releases |
+//! | `voter`, `cursors` | reads and sends the messages of the vote sequence; lists the other replicas |
+//! | `answers`, `presence` | gives results; listens during a long call |
+//! | `veto`, `standstill`, `decisions` | the operator's no; what a stalled service waits for; how both read decisions |
 //! | `fresh` | lets another process wait until a replica's store is up to date |
-//!
-//! **Invariants** (R-SERVE): each transaction takes effect once, in its order. A result is given, and a transaction
-//! acknowledged, only after its commit. A replica follows the votes, or stops.
 
 mod answers;
-mod attempt;
-mod audit;
-mod batch;
-mod call;
+mod cursors;
+mod decisions;
+mod driver;
 mod error;
 mod fresh;
-mod peers;
 mod presence;
-mod replica;
-mod search;
 mod settings;
-mod speculation;
 mod standstill;
 mod start;
-mod store;
-mod tally;
-#[cfg(test)]
-mod tests;
-mod together;
+mod upgrade;
 mod veto;
-mod vote;
 mod voter;
 
 use ordain_os::clock;
-use ordain_types::{NodeId, OrderNo, Span, Timestamp};
+use ordain_service::{Call, Failure, Options, Program, Step, Store, StoreError};
+use ordain_types::{NodeId, OrderNo, Span};
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
 
-use self::attempt::run::Program;
-pub use self::call::{Call, VerdictError, Verdicts};
-pub use self::error::{Difference, ServeError};
+use self::driver::Driver;
+pub use self::error::ServeError;
 pub use self::fresh::{FreshError, FreshReader, FreshStep, FreshWait};
 use self::presence::Presence;
-use self::replica::ServiceReplica;
-use self::settings::{Progress, Settings};
-pub use self::store::{BatchLost, Commit, Failure, Record, Store, StoreError, StoredId, Tentative, TrialStart};
-use self::together::Together;
-pub use self::veto::{CallFailed, FailCallError};
+use self::settings::Settings;
+pub use self::veto::FailCallError;
 use crate::connector::Connector;
 use crate::query::registry::RegistryError;
+use crate::query::votes::NoVotes;
+
+/// How often [`Service::poll_while`] asks whether it goes on, while a batch is open.
+const ASK_EVERY: Span = Span::millis(50);
 
 /// The default of [`Service::keep_results`]: as long as the archive keeps a transaction's place by default.
 pub const KEEP_RESULTS: Span = Span::secs(7 * 24 * 3_600);
@@ -66,11 +51,11 @@ pub const KEEP_RESULTS: Span = Span::secs(7 * 24 * 3_600);
 /// One replica of a service. It works only during its calls. `docs/develop/services.md` is the guide.
 ///
 /// While a call takes long, a thread tells the servers that the replica is there, unless the connector is
-/// [without threads](Connector::without_threads). Dropping a replica waits a few seconds at most for its last vote.
+/// [without threads](Connector::without_threads).
 #[derive(Debug)]
 pub struct Service<S> {
     store: S,
-    replica: Box<ServiceReplica>,
+    driver: Box<Driver>,
     presence: Presence,
 }
 
@@ -79,7 +64,8 @@ impl Connector {
     /// server. The cursor is added if it does not exist; give each replica its own.
     ///
     /// # Errors
-    /// If the cursor has no participant or no name, the store fails, or no socket can be created.
+    /// If the cursor has no participant or no name, the participant's id is above 44,967,295, the store fails, or no
+    /// socket can be created.
     pub fn service<S: Store>(&self, cursor: CursorId, store: S) -> Result<Service<S>, ServeError> {
         let warnings = self.warnings.clone();
         self.service_with_watcher(cursor, store, move |text| warnings.say(text))
@@ -96,64 +82,72 @@ impl Connector {
         let Some(service) = cursor.participant().filter(|_| cursor.is_named()) else {
             return Err(ServeError::Cursor(RegistryError::Unnamed));
         };
-        let settings = Settings {
-            connector: self.clone(),
-            cursor,
+        if votes::sequence_of(service).is_none() {
+            return Err(ServeError::Unfit(NoVotes::IdTooLarge.to_string()));
+        }
+        let options = Options {
             service,
+            name: cursor.name().to_owned(),
             keep_results: KEEP_RESULTS,
-            together: Together::default(),
+            together: Vec::new(),
             trust_through: OrderNo::default(),
-            speculate: false,
+            speculate: true,
+            vote_timeout: None,
         };
-        let replica = Box::new(ServiceReplica::open(settings, Progress::read(&mut store)?)?);
-        let mut watchers_settings = replica.settings.clone();
+        let driver = Box::new(Driver::open(Settings { connector: self.clone(), cursor, options }, store.bookmark()?)?);
+        let mut watchers_settings = driver.settings.clone();
         watchers_settings.connector = watchers_settings.connector.on_warning(on_watchers_warning);
-        let presence = Presence::start(watchers_settings, replica.answers.unsettled.clone())?;
-        Ok(Service { store, replica, presence })
+        let presence = Presence::start(watchers_settings, driver.answers.last_given.clone())?;
+        Ok(Service { store, driver, presence })
     }
 }
 
 impl<S: Store> Service<S> {
-    /// Sets how long results and ids are stored, by the timestamps of later transactions. Give all replicas the same.
-    /// Default: seven days.
+    /// Sets how long results are stored, by the timestamps of later transactions. Give all replicas the same. Ids are
+    /// kept for good. Default: seven days.
     #[must_use]
     pub fn keep_results(mut self, span: Span) -> Self {
-        self.replica.settings.keep_results = span;
+        self.driver.settings.options.keep_results = span;
         self
     }
 
-    /// Declares that these services commit together: a call that names several of them takes effect at all, or at none.
-    ///
-    /// It holds for the calls with a timestamp from `since` on. New shards give `Timestamp::default()`, and running
-    /// ones a time by which all their replicas have the declaration. All replicas of these shards need the same
-    /// arguments. Shards that have committed a call together stay partners: a replica whose list lacks one of them
-    /// stops.
+    /// Declines every call that names a service outside this list. Calls are atomic with or without it.
     ///
     /// # Errors
-    /// If `shards` lacks this service, or has an id that is too large for a vote sequence.
-    pub fn together(mut self, shards: &[NodeId], since: Timestamp) -> Result<Self, ServeError> {
-        let settings = &mut self.replica.settings;
-        settings.together = Together::new(settings.service, shards, since).map_err(ServeError::Together)?;
+    /// If `shards` is not empty, and lacks this service.
+    pub fn together(mut self, shards: &[NodeId]) -> Result<Self, ServeError> {
+        let options = &mut self.driver.settings.options;
+        let own = options.service;
+        if !shards.is_empty() && !shards.contains(&own) {
+            let text = format!("`together` is missing this replica's own participant, {own}; add {own} to the list");
+            return Err(ServeError::Together(text));
+        }
+        options.together = shards.to_vec();
         Ok(self)
     }
 
-    /// Lets shards that commit [together](Service::together) try many calls at once, and vote on them in one round.
-    ///
-    /// The function may then see the effects of calls that another shard will decline. Such a run is rolled back, but
-    /// it must end. Upgrade all replicas of these shards, and their fresh readers, before you turn this on. Default:
-    /// off.
+    /// Sets whether the replica runs further calls while one to several shards is undecided. The function may then see
+    /// the effects of a call that another shard will decline. Such a run is rolled back, but it must end. Default: on.
     #[must_use]
     pub fn speculate(mut self, is_on: bool) -> Self {
-        self.replica.settings.speculate = is_on;
+        self.driver.settings.options.speculate = is_on;
+        self
+    }
+
+    /// Fails the calls that name a shard at which no replica has listened for this long, so that later calls go on.
+    /// Their callers get [`OutcomeError::Unavailable`](crate::OutcomeError::Unavailable). Default: such calls wait.
+    #[must_use]
+    pub fn vote_timeout(mut self, span: Span) -> Self {
+        self.driver.settings.options.vote_timeout = Some(span);
         self
     }
 
     /// Lets a replica that [differs](ServeError::Differs) go on, by not comparing its results up to this order number.
-    /// Use it only if this replica is the right one, and rebuild all others from it. The store keeps the number, also
-    /// for its copies. What other shards have committed stays, so the replica warns of each such call.
+    /// Use it only if this replica is the right one, and rebuild all others from it. What other shards have committed
+    /// stays, so the replica warns of the calls that differ.
     #[must_use]
     pub fn trust_through(mut self, order: OrderNo) -> Self {
-        self.replica.settings.trust_through = order;
+        self.driver.settings.options.trust_through = order;
         self
     }
 
@@ -179,7 +173,7 @@ impl<S: Store> Service<S> {
     }
 
     /// Like [`Service::serve`], but returns after one commit, or after `wait`, with the number of transactions applied.
-    /// Servers that fall silent during a batch can delay that by a second.
+    /// A batch that waits for other shards delays that by up to a second, or by ten times as long as it took to run.
     ///
     /// # Errors
     /// Why the replica has stopped. After a failure of the store, or a difference, only a new one can go on.
@@ -188,17 +182,41 @@ impl<S: Store> Service<S> {
         wait: Span,
         function: impl FnMut(&mut S, &mut Call<'_>) -> Result<Vec<u8>, Failure>,
     ) -> Result<usize, ServeError> {
-        let until = clock::monotonic().plus(wait);
+        self.poll_while(wait, function, |_| Ok(true))
+    }
+
+    /// Like [`Service::poll`]. While a batch is open past `wait`, it asks `goes_on` now and then, and on false rolls back.
+    #[doc(hidden)]
+    pub fn poll_while(
+        &mut self,
+        wait: Span,
+        function: impl FnMut(&mut S, &mut Call<'_>) -> Result<Vec<u8>, Failure>,
+        mut goes_on: impl FnMut(&mut S) -> Result<bool, StoreError>,
+    ) -> Result<usize, ServeError> {
+        let mut until = clock::monotonic().plus(wait);
         let mut program = UsersProgram { store: &mut self.store, function, presence: &self.presence };
         loop {
             self.presence.set_turn(Some(clock::monotonic()));
-            let turned = self.replica.turn(&mut program);
+            let turned = self.driver.turn(&mut program);
             self.presence.set_turn(None);
-            let applied = turned?;
-            if applied > 0 || clock::monotonic() >= until {
-                return Ok(applied);
+            let step = turned?;
+            if let Step::Committed(count) = step {
+                return Ok(count);
             }
-            self.replica.sleep(until)?;
+            let now = clock::monotonic();
+            if now >= until {
+                let asked = if self.driver.is_batch_open() { goes_on(program.store) } else { return Ok(0) };
+                if !matches!(asked, Ok(true)) {
+                    self.driver.abort_batch(program.store)?;
+                    return Ok(asked.map(|_| 0)?);
+                }
+                until = now.plus(ASK_EVERY);
+            }
+            if step == Step::Waiting
+                && let Err(error) = self.driver.sleep(until)
+            {
+                self.driver.recover_from(error, program.store)?;
+            }
         }
     }
 }

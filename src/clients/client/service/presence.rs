@@ -1,8 +1,8 @@
 //! Keeps a replica known to the servers while its function or its store takes long, and names a call that hangs.
 //!
 //! **Why a thread.** The servers forget a responder after 3 s, and would then tell callers that no replica runs. This
-//! thread listens in its place. It also repeats the results whose yes the long call holds up, so that no doubting
-//! peer and no operator fails those calls. It decides nothing, so the simulator does without it.
+//! thread listens in its place, repeats the last results, and tells callers what takes so long. It decides nothing, so
+//! the simulator does without it.
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ordain_os::{clock, poll, simulated};
+use ordain_types::duration::rough;
 use ordain_types::{LocalTime, ParticipantSeq, Span};
 
-use super::answers::{Unsettled, give_result};
+use super::answers::{LastGiven, give};
 use super::settings::Settings;
 use crate::io_thread::{IoThread, lock, must_end};
 use crate::outcomes::blocking::Outcomes;
@@ -36,14 +37,14 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    pub(super) fn start(settings: Settings, unsettled: Unsettled) -> io::Result<Self> {
+    pub(super) fn start(settings: Settings, last_given: LastGiven) -> io::Result<Self> {
         let activity = Arc::new(Activity::default());
         if !settings.connector.has_threads || simulated::is_running() {
             return Ok(Self { activity, _thread: None });
         }
         let watched = Arc::clone(&activity);
         let thread = IoThread::start("ordain-presence", move |woken| {
-            if let Err(error) = watch(&settings, &watched, &unsettled, woken) {
+            if let Err(error) = watch(&settings, &watched, &last_given, woken) {
                 settings.warn(format_args!(
                     "the heartbeat thread has failed ({error}), so this replica may appear to be down while it runs a \
                      long call"
@@ -64,19 +65,21 @@ impl Presence {
     }
 }
 
-fn answer(settings: &Settings, responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), OutcomeError> {
-    let instance = lock(unsettled).instance;
+/// Answers with the last results, or else with `why`.
+fn answer(responder: &mut Outcomes, last_given: &LastGiven, why: &str) -> Result<(), OutcomeError> {
+    let instance = lock(last_given).instance;
     responder.answer_only(instance);
     responder.poll(Span::default())?;
     while let Some(question) = responder.next_question()? {
-        let given = lock(unsettled);
+        let given = lock(last_given);
         if given.instance != instance {
             // The replica has followed a restore meanwhile, so its records do not answer this question.
             break;
         }
         let records = &given.records;
-        if let Ok(index) = records.binary_search_by_key(&question.order, |record| record.order()) {
-            give_result(responder, settings, &records[index])?;
+        match records.binary_search_by_key(&question.order, |record| record.order()) {
+            Ok(index) => give(responder, &records[index])?,
+            Err(_) => responder.tell_waiting(question, why),
         }
     }
     responder.flush();
@@ -85,7 +88,7 @@ fn answer(settings: &Settings, responder: &mut Outcomes, unsettled: &Unsettled) 
 
 /// The thread's loop. While a turn of the replica lasts `BUSY_AFTER` or longer, a responder of this thread answers
 /// callers in its place. It also warns of a function that runs for long.
-fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken: &UnixStream) -> io::Result<()> {
+fn watch(settings: &Settings, activity: &Activity, last_given: &LastGiven, woken: &UnixStream) -> io::Result<()> {
     let mut stand_in = None;
     let mut warnings = Warnings::default();
     while !must_end(woken) {
@@ -96,7 +99,7 @@ fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken:
         if busy_for < BUSY_AFTER {
             stand_in = None;
         } else if stand_in.is_none() {
-            stand_in = Some(settings.connector.outcomes(Some(settings.service)).map_err(io::Error::other)?);
+            stand_in = Some(settings.connector.outcomes(Some(settings.options.service)).map_err(io::Error::other)?);
         }
         // Relaxed: see `Presence::set_running`.
         let call = activity.running_call.load(Ordering::Relaxed);
@@ -105,12 +108,15 @@ fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken:
                 "the function has run for {} s on call {call}. If the call hangs on every replica, run `ordain \
                  participant fail {} {call}`, and restart the replicas",
                 busy_for.get() / Span::secs(1).get(),
-                settings.service
+                settings.options.service
             ));
         }
         let until = now.plus(LOOK_EVERY);
         if let Some(responder) = &mut stand_in {
-            answer(settings, responder, unsettled).map_err(io::Error::other)?;
+            let service = settings.options.service;
+            let busy_with = if call == 0 { "its database".to_owned() } else { format!("its function, on call {call}") };
+            let why = format!("service {service} has spent {} in {busy_with}", rough(busy_for.get()));
+            answer(responder, last_given, &why).map_err(io::Error::other)?;
             poll::any_readable([woken.as_fd(), responder.as_fd()], until.min(responder.due()))?;
         } else {
             poll::readable(woken.as_fd(), until)?;

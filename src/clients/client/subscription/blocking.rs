@@ -318,11 +318,6 @@ impl Subscription {
         self.machine.why_held()
     }
 
-    /// Whether the backlog holds a good part of its quota.
-    pub(crate) const fn is_backlog_filling(&self) -> bool {
-        self.machine.acks.is_urgent
-    }
-
     /// Chooses the first server of a subscription that was just opened.
     #[doc(hidden)]
     pub const fn begin_at(&mut self, server: ServerId) {

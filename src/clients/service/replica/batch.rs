@@ -10,7 +10,11 @@ use crate::store::{Store, StoreError};
 #[derive(Debug)]
 pub(super) enum Said {
     /// It has a result. For a call to this service alone, that may be a decline.
-    Yes { result: Result<Vec<u8>, String>, verdict: Option<Vec<u8>>, digest: u64 },
+    Yes {
+        result: Result<Vec<u8>, String>,
+        verdict: Option<Vec<u8>>,
+        digest: u64,
+    },
     No(String),
     /// The function lacks a verdict, or need not run because an earlier shard is expected to say no.
     Missing,

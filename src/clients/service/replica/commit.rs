@@ -48,7 +48,9 @@ impl ServiceReplica {
                 position.checksum = position.checksum.map(|sum| sum.wrapping_add(self.decided_digest(index)));
                 has_decline |= matches!(self.batch.tried[index].said, Said::Yes { result: Err(_), .. });
             }
-            let Some(milestone) = milestones.next_if(|it| it.position == self.committed() + done as u64) else { continue };
+            let Some(milestone) = milestones.next_if(|it| it.position == self.committed() + done as u64) else {
+                continue;
+            };
             let differs = position.checksum.is_some_and(|sum| sum != milestone.checksum);
             mutate!(CompareDigests => let differs = false);
             if differs {

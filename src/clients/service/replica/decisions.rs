@@ -35,7 +35,7 @@ pub(super) struct Milestone {
 pub(super) struct Failed {
     pub(super) order: OrderNo,
     pub(super) service: NodeId,
-    /// The replica that has voted for that, if it is one of this service.
+    /// The replica that has given the reason, if it is one of this service.
     pub(super) replica: String,
     pub(super) reason: String,
 }
@@ -55,7 +55,8 @@ impl From<Failure<'_>> for Failed {
                 format!("the function of service {service} reads more than {VERDICTS_READ_MAX} bytes of verdicts")
             }
         };
-        Self { order, service, replica: replica.to_owned(), reason }
+        let is_own_answer = matches!(cause, FailureCause::Reason(_));
+        Self { order, service, replica: if is_own_answer { replica.to_owned() } else { String::new() }, reason }
     }
 }
 

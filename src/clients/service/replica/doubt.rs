@@ -164,9 +164,8 @@ impl ServiceReplica {
     /// Drops the doubt if its call is decided, or no longer depends on it.
     pub(super) fn review_doubt(&mut self) {
         let Some(Doubt { call, read, .. }) = self.doubts.own else { return };
-        let is_current = call > self.decided()
-            && self.why_abandon(0).is_none()
-            && self.read_now(0, read, Source::Ledger) == read;
+        let is_current =
+            call > self.decided() && self.why_abandon(0).is_none() && self.read_now(0, read, Source::Ledger) == read;
         if !is_current {
             self.doubts.own = None;
         }

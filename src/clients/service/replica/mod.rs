@@ -39,6 +39,7 @@ use self::pace::Pace;
 pub use self::shards::Presence;
 use self::shards::Shards;
 use self::voting::Voting;
+pub use self::voting::decision_in;
 use crate::position::VotePosition;
 use crate::record::Record;
 use crate::run::Program;
@@ -171,6 +172,9 @@ impl ServiceReplica {
     }
 
     /// Takes the service's next calls.
+    ///
+    /// # Panics
+    /// If they do not follow the last one.
     pub fn add_calls(&mut self, calls: Batch) {
         let first = calls.position().seq.get() + 1 - calls.len() as u64;
         assert_eq!(first, self.position_of(self.calls.len()), "calls come without a gap");
@@ -263,7 +267,9 @@ impl ServiceReplica {
         }
         self.calls.look_up_ids(store, self.options.keep_results)?;
         self.parked_at = None;
-        self.batch.end = if self.decided_count() > 0 { self.end_among_decided() } else { self.end_of_vote(store)? };
+        let end = if self.decided_count() > 0 { self.end_among_decided() } else { self.end_of_vote(store)? };
+        assert!(!self.batch.is_store_open, "a batch ends with a commit or a rollback");
+        self.batch = OpenBatch { end, ..OpenBatch::default() };
         Ok(true)
     }
 
@@ -299,6 +305,7 @@ impl ServiceReplica {
     pub fn abort_batch(&mut self, store: &mut dyn Store) -> Result<(), StoreError> {
         self.batch.roll_back(0, store)?;
         self.batch = OpenBatch::default();
+        self.voting.on_corrected();
         Ok(())
     }
 }

@@ -119,7 +119,9 @@ impl ServiceReplica {
         let call = &self.calls[index];
         let difference = match run {
             Run::Succeeded { result, verdict, kept } => return Ok(yes(call, Ok(result), verdict, read, kept)),
-            Run::Declined(reason) if call.is_local || is_skipped => return Ok(yes(call, Err(reason), None, read, None)),
+            Run::Declined(reason) if call.is_local || is_skipped => {
+                return Ok(yes(call, Err(reason), None, read, None));
+            }
             Run::Declined(reason) | Run::Raised(reason) => Difference::Raised(reason),
             Run::Lacks(giver) if is_skipped => return Err(Stop::VerdictGone(call.order, giver)),
             Run::Lacks(_) => Difference::OtherVerdicts,
@@ -188,7 +190,9 @@ impl ServiceReplica {
             Run::Succeeded { result, verdict, kept } => yes(call, Ok(result), verdict, read, kept),
             // R-DECLINE: if no other shard has to hear of a decline, it is a result like any other.
             Run::Declined(reason) if call.is_local => yes(call, Err(reason), None, read, None),
-            Run::Declined(reason) if self.names_absent_shard(index) => Tried::without_effects(Said::Abandon(reason), read),
+            Run::Declined(reason) if self.names_absent_shard(index) => {
+                Tried::without_effects(Said::Abandon(reason), read)
+            }
             Run::Declined(reason) => Tried::without_effects(Said::No(reason), read),
             Run::Lacks(giver) if self.decisions.verdict(call.order, giver) == Some(&Received::Unknown) => {
                 return Err(Stop::VerdictGone(call.order, giver));
@@ -295,7 +299,8 @@ impl ServiceReplica {
         }
         for (place, giver) in self.calls[index].participants().enumerate() {
             if read.givers & 1 << place != 0 {
-                now = now.with(place, self.verdict(index, giver, source).map_or(Verdict::Unknown, Received::as_verdict));
+                now =
+                    now.with(place, self.verdict(index, giver, source).map_or(Verdict::Unknown, Received::as_verdict));
             }
         }
         now

@@ -142,16 +142,20 @@ impl ServiceReplica {
     #[must_use]
     pub fn why_waiting(&self, order: OrderNo) -> String {
         let service = self.options.service;
-        let Some(head) = self.calls.get(self.decided_count()).map(|call| call.order).filter(|head| *head <= order) else {
+        let Some(head) = self.calls.get(self.decided_count()).map(|call| call.order).filter(|head| *head <= order)
+        else {
             return format!("service {service} is catching up, and has applied transaction {}", self.position.compared);
         };
         let on_call = if head == order { String::new() } else { format!(" on the earlier transaction {head}") };
         if self.doubts.is_open() {
-            return format!("the function of service {service} has failed{on_call}, and its other replicas are awaited");
+            return format!(
+                "the function of service {service} has failed{on_call}, and its other replicas are awaited"
+            );
         }
         let awaited = self.awaited_shards();
         let watched = |shard: &NodeId| self.shards.watched.get(shard);
-        if let Some(shard) = awaited.iter().find(|shard| watched(shard).is_some_and(|it| it.unattended_since.is_some())) {
+        if let Some(shard) = awaited.iter().find(|shard| watched(shard).is_some_and(|it| it.unattended_since.is_some()))
+        {
             return format!(
                 "service {service} is waiting for the vote of service {shard}{on_call}, and no replica of service \
                  {shard} is listening. Start one, or set `vote_timeout` so that calls to a dead shard fail"

@@ -29,6 +29,8 @@ enum Hinted {
     No,
     /// The yes with this digest, which has a verdict.
     Verdict(u64),
+    /// One of these was sent, but may have been dropped on its way.
+    Unsure,
 }
 
 /// How the batch differs from the last vote.
@@ -91,6 +93,20 @@ const fn hint_of(said: &Said) -> Option<Hinted> {
     }
 }
 
+/// Only the ledger's own transactions have no sender, so no client can forge a decision.
+fn is_from_ledger(transaction: &Transaction<'_>) -> bool {
+    transaction.sender.unwrap_or_default().get() == 0
+}
+
+/// The decision that a transaction of a vote sequence carries, if any.
+#[must_use]
+pub fn decision_in<'a>(transaction: &Transaction<'a>) -> Option<Decision<'a>> {
+    match Message::parse(transaction.data)? {
+        Message::Decision(decision) if is_from_ledger(transaction) => Some(decision),
+        _ => None,
+    }
+}
+
 fn bytes_of(message: Message<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     message.write(&mut bytes);
@@ -141,12 +157,20 @@ impl Voting {
         if !call.is_local {
             unsent.due_at = Some(unsent.due_at.map_or(due_at, |earlier| earlier.min(due_at)));
         }
-        // The ledger may hold an answer from before a rollback.
+        // Any entry that the ledger holds for this call would go on waiting.
         unsent.is_correction |= matches!(said, Said::Abandon(_));
     }
 
     pub(super) fn on_corrected(&mut self) {
         self.unsent.get_or_insert_default().is_correction = true;
+    }
+
+    /// The ledger does not have the last vote's entries.
+    fn on_dropped(&mut self) {
+        self.on_corrected();
+        for hinted in self.hinted.values_mut() {
+            *hinted = Hinted::Unsure;
+        }
     }
 
     pub(super) fn on_committed(&mut self, through: OrderNo) {
@@ -189,13 +213,12 @@ impl ServiceReplica {
         }
         let Voting { process: own_process, has_said_hello, .. } = self.voting;
         match message {
-            // Only the ledger's own transactions have no sender.
-            Message::Decision(decision) if transaction.sender.unwrap_or_default().get() == 0 => {
+            Message::Decision(decision) if is_from_ledger(transaction) => {
                 return self.on_decision(&decision, transaction, now);
             }
             // R-NAMESAKE: the later process stops. A dead predecessor cannot ask for that, since it reads no hello.
             Message::Hello { replica, process } if replica == self.options.name && process != own_process => {
-                self.voting.rival = Some(process).filter(|_| has_said_hello);
+                self.voting.rival = has_said_hello.then_some(process);
             }
             Message::Rival(process) if process == own_process => {
                 mutate!(FindNamesake => return Ok(()));
@@ -221,7 +244,12 @@ impl ServiceReplica {
         }
     }
 
-    fn on_decision(&mut self, decision: &Decision<'_>, transaction: &Transaction<'_>, now: LocalTime) -> Result<(), Stop> {
+    fn on_decision(
+        &mut self,
+        decision: &Decision<'_>,
+        transaction: &Transaction<'_>,
+        now: LocalTime,
+    ) -> Result<(), Stop> {
         // R-KEEP-VOTES: the failures among the calls in between would be unknown.
         let has_gap = decision.after > self.decided();
         mutate!(RequireAllDecisions => let has_gap = false);
@@ -242,8 +270,7 @@ impl ServiceReplica {
         voting.has_joined = voting.has_said_hello;
         if decision.standing.pending == 0 && !voting.is_in_flight {
             // Whatever is still undecided was dropped, perhaps before its hints had left.
-            voting.on_corrected();
-            voting.hinted.retain(|_, hinted| *hinted == Hinted::No);
+            voting.on_dropped();
         }
         if voting.has_joined && decision.standing.decided < self.committed() {
             self.check_may_skip()?;
@@ -270,8 +297,7 @@ impl ServiceReplica {
         let voting = &mut self.voting;
         voting.is_in_flight = false;
         voting.refused_at = Some(now);
-        voting.hinted.clear();
-        voting.on_corrected();
+        voting.on_dropped();
         if is_too_long {
             voting.entries_bytes_max = voting.entries_bytes_max.min(voting.last_sent.len()) / 2;
         }
@@ -339,7 +365,8 @@ impl ServiceReplica {
         }
         let Some(checksum) = self.compare(decided_count)?.position.checksum else { return Ok(None) };
         let (entries, end) = self.entries(decided_count);
-        let vote = Vote { replica: &self.options.name, after: self.decided(), checksum, entries: List::trusted(&entries) };
+        let vote =
+            Vote { replica: &self.options.name, after: self.decided(), checksum, entries: List::trusted(&entries) };
         let message = bytes_of(Message::Vote(vote));
         if !self.voting.may_send(&message, now) {
             return Ok(None);

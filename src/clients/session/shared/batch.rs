@@ -83,13 +83,6 @@ impl Batch {
         Some((self.numbered(index, view), offset + len))
     }
 
-    /// Its transactions from the one with this index, which begins at `offset` bytes, and then those of `more`.
-    #[doc(hidden)]
-    pub fn rest_followed_by(&self, index: usize, offset: usize, more: &Self) -> Self {
-        assert_eq!(self.position().seq.get() + more.len as u64, more.position().seq.get(), "a batch has no gap");
-        Self::new([&self.bytes[offset..], &more.bytes].concat(), self.len - index + more.len, more.bookmark)
-    }
-
     fn numbered<'a>(&self, index: usize, view: TransactionView<'a>) -> Transaction<'a> {
         let TransactionView { order, ts, tx, sender, data, .. } = view;
         let before = self.position().seq.get() - self.len as u64;

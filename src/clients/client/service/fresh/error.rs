@@ -2,10 +2,10 @@
 use std::error::Error;
 use std::{fmt, io};
 
+use ordain_service::StoreError;
 use ordain_types::{NodeId, ParticipantSeq, Refusal, ServerId};
 
 use crate::query::error::QueryError;
-use crate::service::store::StoreError;
 use crate::subscription::error::SubscriptionError;
 
 /// Why [`FreshReader::wait_applied`](crate::FreshReader::wait_applied) has failed. The store may be stale.

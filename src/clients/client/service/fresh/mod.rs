@@ -21,8 +21,8 @@ use ordain_types::{LocalTime, NodeId, Span};
 pub use self::error::FreshError;
 use self::pool::Pool;
 pub use self::wait::{FreshStep, FreshWait};
-use super::store::Store;
 use crate::connector::Connector;
+use ordain_service::Store;
 
 /// Lets a program read from any replica's store, and see all that was answered before. Threads may share it.
 #[derive(Clone, Debug)]

@@ -6,13 +6,13 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 
 use ordain_os::{clock, poll};
+use ordain_service::VotePosition;
 use ordain_types::{Instance, LocalTime, NodeId, Span, mutate};
 use ordain_wire::history::Ancestry;
 
 use super::asker::{Answer, Asker, Question};
 use super::error::{FreshError, Obstacle};
 use super::pool::{Lease, Pool};
-use crate::service::settings::VotePosition;
 use crate::subscription::bookmark::{Bookmark, Position};
 use crate::subscription::error::SubscriptionError;
 
@@ -99,7 +99,7 @@ impl FreshWait {
     /// Whether [`Self::on_votes`] could read this text.
     #[must_use]
     pub fn can_read_votes(text: &str) -> bool {
-        VotePosition::read(text).is_ok()
+        VotePosition::basis_in(text).is_ok()
     }
 
     /// Goes as far as it can without the store, and without waiting.
@@ -159,10 +159,9 @@ impl FreshWait {
     pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
         let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
         let position = self.bookmark.position().seq;
-        let votes = VotePosition::read(text)?;
-        mutate!(ConfirmVotes => let votes = None);
-        if let Some(VotePosition { basis, .. }) = votes
-            && let Some(cut) = ancestry.cut_of(basis.position().instance)
+        let basis = VotePosition::basis_in(text)?;
+        mutate!(ConfirmVotes => let basis = Bookmark::START);
+        if let Some(cut) = ancestry.cut_of(basis.position().instance)
             && basis.landmark.order > cut.order
         {
             // The call is decided anew, perhaps otherwise than this store has it (R-KEEP-VOTES).

@@ -1,6 +1,6 @@
 //! Tells an operator what the services that stand still are waiting for.
 //!
-//! It finds the call at which each stands, follows the votes on that call, and asks who listens (`listing` has what the
+//! It finds the call at which each stands, reads what the ledger awaits for it, and asks who listens (`listing` has what the
 //! cursors say). It reads only, and decides nothing.
 //! **Why no age.** This host's clock may be wrong. So a service stands still here if it has a call to apply, and no
 //! replica moves while it is watched.
@@ -11,12 +11,10 @@ use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
 use ordain_wire::command::BacklogState;
 
 use self::listing::Listing;
-use super::answers::RESULT;
+use super::answers::{PROBE_WAIT, RESULT};
+use super::decisions::{last_standing, read_call};
 use super::error::ServeError;
-use super::search::read_retained;
-use super::tally::Decision;
-use super::veto::{FailCallError, Observer, RESULT_WAIT, time_left};
-use super::vote::CallNo;
+use super::veto::FailCallError;
 use crate::connector::Connector;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::ticket::Ticket;
@@ -30,11 +28,9 @@ const LIST_EVERY: Span = Span::millis(100);
 /// What the votes on a call lack.
 #[derive(Debug)]
 enum Awaited {
-    /// The service's own vote. It may need a verdict of these others, which have neither voted nor finished the call.
-    OwnVote {
-        undecided: Vec<NodeId>,
-    },
-    VoteOf(NodeId),
+    /// The service's own vote.
+    OwnVote,
+    VotesOf(Vec<NodeId>),
     /// Nothing, but no replica has acknowledged the call.
     Commit,
 }
@@ -61,39 +57,26 @@ impl Standstill {
         let vote_cursors = listing.replicas(service).map(|(_, votes)| votes);
         let furthest = vote_cursors.max_by_key(|votes| votes.acked).ok_or(FailCallError::NoVotes)?;
 
-        let wait = time_left(deadline)?;
-        let mut calls = read_retained(connector, service, ParticipantSeq::new(seq.get() - 1))?;
-        let batch = calls.next_batch(1, wait).map_err(ServeError::from)?;
-        if batch.position().seq < seq {
-            return Err(FailCallError::Timeout);
-        }
-        let transaction = batch.iter().find(|call| call.seq == seq).ok_or(FailCallError::NoSuchCall)?;
-        let call = CallNo::from(transaction.bookmark());
-
-        let mut observer = Observer::open(connector, service, furthest, call.before().seq, call, deadline)?;
-        let awaited = match observer.decision(call, furthest.last)? {
-            Decision::Open => {
-                let votes = observer.tally.other_votes(call);
-                // The service may need the verdict of another participant that has neither voted nor finished the call.
-                let is_undecided = |(id, seq): &(NodeId, ParticipantSeq)| {
-                    let has_voted = votes.iter().any(|vote| vote.service == *id);
-                    *id != service && !has_voted && listing.next_call(*id).is_some_and(|next| next <= *seq)
-                };
-                Awaited::OwnVote { undecided: transaction.parts().filter(is_undecided).map(|(id, _)| id).collect() }
-            }
-            Decision::Awaits(shard) => Awaited::VoteOf(shard),
-            Decision::Yes(_) | Decision::No(_) | Decision::Unvoted => Awaited::Commit,
-        };
-        Ok(Self { service, seq, ticket: transaction.ticket(), parts: transaction.parts().collect(), awaited })
+        let standing = last_standing(connector, furthest.id, furthest.acked, furthest.last, deadline)?;
+        read_call(connector, service, seq, deadline, |call| {
+            let named = call.parts().map(|(id, _)| id).enumerate();
+            let others = named.filter(|(place, id)| standing.awaited & 1 << place != 0 && *id != service);
+            let awaited = if standing.decided >= seq.get() {
+                Awaited::Commit
+            } else if standing.pending > 0 && standing.awaited != 0 {
+                Awaited::VotesOf(others.map(|(_, id)| id).collect())
+            } else {
+                Awaited::OwnVote
+            };
+            Self { service, seq, ticket: call.ticket(), parts: call.parts().collect(), awaited }
+        })
     }
 
     /// The services that may be at fault.
     fn suspects(&self) -> Vec<NodeId> {
         let mut suspects = vec![self.service];
-        match &self.awaited {
-            Awaited::OwnVote { undecided } => suspects.extend(undecided),
-            Awaited::VoteOf(shard) => suspects.push(*shard),
-            Awaited::Commit => {}
+        if let Awaited::VotesOf(shards) = &self.awaited {
+            suspects.extend(shards);
         }
         suspects
     }
@@ -101,16 +84,13 @@ impl Standstill {
     /// What is known to be wrong. No replica of the `absent` services listens.
     fn faults(&self, listing: &Listing, absent: &BTreeSet<NodeId>) -> Vec<String> {
         let mut faults = Vec::new();
-        // A vote needs room in the sequences of all shards.
-        for service in self.parts.keys() {
-            for name in listing.filling_votes(*service) {
+        for service in self.suspects() {
+            for name in listing.filling_votes(service) {
                 faults.push(format!(
                     "service {service} is out of space for votes, because its replica {name} has not acknowledged the \
                      earlier votes"
                 ));
             }
-        }
-        for service in self.suspects() {
             for name in listing.stopped(service) {
                 faults.push(format!(
                     "replica {name} of service {service} has stopped or was overruled by another replica's vote"
@@ -135,15 +115,14 @@ impl Standstill {
         let Self { service, seq, .. } = self;
         let mut faults = self.faults(listing, absent);
         let awaited = match &self.awaited {
-            Awaited::VoteOf(shard) => format!("for the vote of service {shard}"),
-            Awaited::Commit => "for a replica to commit it".to_owned(),
-            Awaited::OwnVote { undecided } if undecided.is_empty() => "and has not voted on it".to_owned(),
-            Awaited::OwnVote { undecided } => {
-                let ids: Vec<_> = undecided.iter().map(NodeId::to_string).collect();
-                format!("and has not voted on it (its function may need a verdict from service {})", ids.join(" or "))
+            Awaited::VotesOf(shards) => {
+                let ids: Vec<_> = shards.iter().map(NodeId::to_string).collect();
+                format!("for the vote of service {}", ids.join(" and of service "))
             }
+            Awaited::Commit => "for a replica to commit it".to_owned(),
+            Awaited::OwnVote => "and has not voted on it".to_owned(),
         };
-        if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote { .. }) {
+        if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote) {
             // It may be a later call of the same batch that hangs, which only the replicas know.
             faults.push("if the service's function is hung, the replicas' logs say how to fail the call".to_owned());
         }
@@ -173,15 +152,14 @@ fn find_absent(connector: &Connector, standstills: &[Standstill]) -> Result<BTre
     let mut asker = connector.outcomes(None)?;
     let mut open_questions = 0;
     for standstill in standstills {
-        // A vote may name a shard that the call does not.
-        for suspect in standstill.suspects().into_iter().filter(|id| standstill.parts.contains_key(id)) {
-            asker.ask(&standstill.ticket, suspect, RESULT, RESULT_WAIT)?;
+        for suspect in standstill.suspects() {
+            asker.ask(&standstill.ticket, suspect, RESULT, PROBE_WAIT)?;
             open_questions += 1;
         }
     }
     let mut absent = BTreeSet::new();
     while open_questions > 0 {
-        asker.poll(RESULT_WAIT)?;
+        asker.poll(PROBE_WAIT)?;
         while let Some((_, outcome)) = asker.next_outcome() {
             open_questions -= 1;
             if let Err(OutcomeError::Unattended(service)) = outcome {
