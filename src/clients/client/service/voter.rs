@@ -171,7 +171,9 @@ impl Voter {
             | SendError::RolledBack { .. }
             | SendError::Order(OrderError::InstanceChanged(_))
             | SendError::Submit(SubmitError::InstanceChanged(_)) => self.has_client_lost_history = true,
-            SendError::Forbidden => return Err(ServeError::Vote(error)),
+            SendError::Forbidden | SendError::OtherRole(_) | SendError::RolesFull => {
+                return Err(ServeError::Vote(error));
+            }
             _ => {
                 let since = *self.refused_since.get_or_insert(now);
                 if self.warnings.is_due(now.since(since)) {
