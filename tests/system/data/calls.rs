@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
-    Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, NodeId, Options, OrderNo, Record, SendError,
-    ServeError, Span, Store, StoreError,
+    Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, Kept, NodeId, Options, OrderNo, Record, SendError,
+    ServeError, Span, Store, StoreError, StoredId,
 };
 
 use crate::support::data::failure;
@@ -15,7 +15,6 @@ use crate::support::{Cluster, STEADY, tx_id, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
 const ONE: NodeId = NodeId::new(1);
-const TWO: NodeId = NodeId::new(2);
 const LONG: Span = Span::secs(60);
 
 /// Counts transactions. It keeps its records as text, as a database would.
@@ -23,8 +22,11 @@ const LONG: Span = Span::secs(60);
 struct Counter {
     count: u64,
     before: u64,
+    committed_count: u64,
     bookmark: String,
+    votes: String,
     records: BTreeMap<OrderNo, String>,
+    ids: BTreeMap<i64, StoredId>,
 }
 
 impl Store for Counter {
@@ -42,7 +44,35 @@ impl Store for Counter {
         Ok(())
     }
 
+    fn check(&mut self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn keep(&mut self) -> Result<Kept, Failure> {
+        Ok(Kept::Shared)
+    }
+
+    fn roll_back(&mut self, _count: usize) -> Result<usize, StoreError> {
+        self.count = self.committed_count;
+        Ok(0)
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn votes(&mut self) -> Result<String, StoreError> {
+        Ok(self.votes.clone())
+    }
+
+    fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        Ok(keys.iter().filter_map(|key| self.ids.get(key).copied()).collect())
+    }
+
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
+        self.committed_count = self.count;
+        self.votes = commit.votes.to_owned();
+        self.ids.extend(commit.ids.iter().map(|id| (id.key, *id)));
         self.bookmark = commit.bookmark.to_string();
         self.records.extend(commit.records.iter().map(|(_, record)| (record.order(), record.to_string())));
         Ok(())
@@ -58,8 +88,8 @@ fn count(store: &mut Counter, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
     match call.data {
         b"fail" => Err("no apples".into()),
         b"panic" => panic!("out of range"),
-        b"longest" => Ok(vec![7; 1_024]),
-        b"too long" => Ok(vec![7; 1_025]),
+        b"longest" => Ok(vec![7; 64_000]),
+        b"too long" => Ok(vec![7; 64_001]),
         _ => Ok(store.count.to_string().into()),
     }
 }
@@ -99,8 +129,8 @@ fn failures_are_undone_and_results_outlast_caller_and_replica() {
         assert_eq!(call(1, b"").unwrap(), b"1");
         assert_eq!(failure(call(2, b"fail")), "no apples");
         assert!(failure(call(3, b"panic")).contains("out of range"));
-        assert!(failure(call(4, b"too long")).contains("1025 bytes"));
-        assert_eq!(call(5, b"longest").unwrap(), [7; 1_024]);
+        assert!(failure(call(4, b"too long")).contains("64001 bytes"));
+        assert_eq!(call(5, b"longest").unwrap(), [7; 64_000]);
         assert_eq!(call(6, b"x").unwrap(), b"3");
     };
     let store = with_replica(&cluster, ONE, Counter::default(), count, || all(&mut client));
@@ -161,50 +191,6 @@ fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         assert_eq!(runtime.block_on(client.call(tx_id(0), &[ONE], b"x")).unwrap(), (number + 1).to_string().as_bytes());
     });
-}
-
-#[test]
-fn shards_wait_for_each_others_verdicts_and_fail_together() {
-    fn shard(own: NodeId, other: NodeId, store: &mut Counter, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
-        store.count += 1;
-        match call.data {
-            b"two fails" if own == TWO => return Err("closed".into()),
-            b"no verdict" => {}
-            _ => call.give_verdict(own.to_string().as_bytes())?,
-        }
-        Ok(call.verdict_of(other)?.to_vec())
-    }
-    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
-    let mut client = connect(&cluster, "alice");
-    let one = with_replica(
-        &cluster,
-        ONE,
-        Counter::default(),
-        |store, call| shard(ONE, TWO, store, call),
-        || {
-            let two = with_replica(
-                &cluster,
-                TWO,
-                Counter::default(),
-                |store, call| shard(TWO, ONE, store, call),
-                || {
-                    assert_eq!(
-                        failure(client.call(tx_id(1), &[ONE, TWO], b"two fails")),
-                        "participant 2 failed: closed"
-                    );
-                    assert!(
-                        failure(client.call(tx_id(2), &[TWO, ONE], b"no verdict")).contains("give a verdict before")
-                    );
-                    assert!(failure(client.call(tx_id(3), &[ONE], b"x")).contains("not another participant"));
-                    assert_eq!(client.call(tx_id(4), &[ONE, TWO], b"x").unwrap(), b"2");
-                    assert_eq!(client.call(tx_id(5), &[TWO, ONE], b"x").unwrap(), b"1");
-                    assert_eq!(client.call(tx_id(6), &[ONE, TWO], b"no verdict").ok(), None);
-                },
-            );
-            assert_eq!(two.count, 2);
-        },
-    );
-    assert_eq!(one.count, 2);
 }
 
 #[test]

@@ -3,6 +3,7 @@ use ordain::{Client, CursorId, CursorOptions, NodeId, Registry, RegistryError, S
 use ordain_client::query::votes::{Joined, NoVotes};
 use ordain_client::{Ask, Connector};
 use ordain_wire::data::votes::{self, MAGIC};
+use ordain_wire::data::voting::Message;
 
 use crate::support::data::{connect, servers};
 use crate::support::keys::expect;
@@ -90,8 +91,11 @@ fn the_operator_fails_only_a_call_that_replicas_can_vote_on() {
     let cluster = Cluster::start_with(1, &RIGHTS);
     let replica = add_replica(&cluster);
     assert_eq!(forbidden(&mut connect(&cluster, "caller"), &[&[7]], b"poison"), 0);
-    expect(&cluster, "participant fail 7 1", 1, "that participant's replicas do not send votes");
+    expect(&cluster, "participant fail 7 1", 1, "that participant has no replica that votes");
     registry(&cluster, "seven").join_votes(replica).unwrap();
+    let mut hello = Vec::new();
+    Message::Hello { replica: "a", process: 1 }.write(&mut hello);
+    assert_eq!(forbidden(&mut connect(&cluster, "seven"), &[&[SEQUENCE]], &hello), 0);
     expect(&cluster, "participant fail 7 2", 1, "no call with that number");
     for _ in 0..2 {
         expect(&cluster, "participant fail 7 1 --reason poison", 0, "call 1 of participant 7 is now marked as failed");

@@ -3,7 +3,7 @@ use std::sync::mpsc;
 
 use ordain::{
     CallError, Connector, CursorId, CursorOptions, Difference, Failure, NodeId, Options, OutcomeError, ParticipantSeq,
-    ServeError, Span, Timestamp,
+    ServeError, Span,
 };
 
 use ordain_client::FailCallError;
@@ -22,7 +22,7 @@ fn add_cursor(cluster: &Cluster, name: &str) {
 
 fn fail(cluster: &Cluster, call: u64) -> Result<(), FailCallError> {
     let connector = Connector::from(servers(cluster, "local"));
-    connector.fail_call(ONE, ParticipantSeq::new(call), "poison", Span::secs(60)).map(drop)
+    connector.fail_call(ONE, ParticipantSeq::new(call), "poison", Span::secs(60))
 }
 
 fn difference(error: ServeError) -> Difference {
@@ -89,21 +89,35 @@ fn a_replica_that_comes_after_retention_follows_a_failure_and_finds_other_result
 }
 
 #[test]
-fn a_replica_that_has_applied_a_failed_call_stops_at_every_start_until_it_is_trusted() {
+fn a_call_that_a_replica_has_committed_can_no_longer_fail() {
     let cluster = start_cluster();
     let mut client = connect(&cluster, "alice");
     let disk = Disk::default();
-    let place = client.send(tx_id(1), &[ONE], b"5").unwrap();
-    // The replica dies between its commit and its yes, so the operator's no comes first.
+    client.send(tx_id(1), &[ONE], b"5").unwrap();
     let mut service = open(&cluster, ONE, "a", &disk);
     service.store().dies_after_commit = true;
     assert!(matches!(run(service, deposit).stopped(), ServeError::Store(_)));
-    fail(&cluster, 1).unwrap();
-    for name in ["a", "a", "copy"] {
-        let stopped = run(open(&cluster, ONE, name, &disk.copy()), deposit).stopped();
-        assert_eq!(difference(stopped), Difference::AppliedFailedCall);
+    assert!(matches!(fail(&cluster, 1), Err(FailCallError::Succeeded)));
+    let _a = run(open(&cluster, ONE, "a", &disk), deposit);
+    assert_eq!(client.call(tx_id(1), &[ONE], b"5").unwrap(), b"5");
+}
+
+#[test]
+fn a_replica_that_differs_stops_at_every_start_until_it_is_trusted() {
+    let cluster = start_cluster();
+    let mut client = connect(&cluster, "alice");
+    let faulty = run(open(&cluster, ONE, "faulty", &Disk::default()), |_, _| Ok(b"wrong".to_vec()));
+    let place = client.send(tx_id(1), &[ONE], b"5").unwrap();
+    await_cursor(&cluster, "faulty", Some(1));
+    drop(faulty);
+    let disk = Disk::default();
+    for _ in 0..2 {
+        assert_eq!(difference(run(open(&cluster, ONE, "a", &disk), deposit).stopped()), Difference::OtherResults);
     }
-    let _a = run(open(&cluster, ONE, "a", &disk).trust_through(place.order), deposit);
+    let trusted = run(open(&cluster, ONE, "a", &disk).trust_through(place.order), deposit);
+    assert_eq!(disk.balance_after(1), 5);
+    drop(trusted);
+    let _copy = run(open(&cluster, ONE, "copy", &disk.copy()), deposit);
     assert_eq!(client.call(tx_id(2), &[ONE], b"1").unwrap(), b"6");
 }
 
@@ -162,17 +176,6 @@ fn a_store_that_cannot_write_fails_no_call() {
 }
 
 #[test]
-fn a_replica_stops_if_a_peer_without_votes_has_applied_the_call() {
-    let cluster = start_cluster();
-    add_cursor(&cluster, "older");
-    let older = Connector::from(servers(&cluster, "local")).outcomes(Some(ONE)).unwrap().into_async().unwrap();
-    let place = connect(&cluster, "alice").send(tx_id(1), &[ONE], b"5").unwrap();
-    older.give(&place.ticket(), 0, b"5").unwrap();
-    let stopped = run(open(&cluster, ONE, "a", &Disk::default()), lacks_table).stopped();
-    assert!(matches!(difference(stopped), Difference::Raised(_)));
-}
-
-#[test]
 fn the_later_of_two_processes_under_one_name_stops() {
     let cluster = start_cluster();
     let mut client = connect(&cluster, "alice");
@@ -207,27 +210,18 @@ fn an_id_that_the_servers_have_forgotten_is_applied_once() {
     assert_eq!(disks.each_ref().map(|disk| disk.balance_after(5)), [8, 8]);
 }
 
-#[ignore = "long"]
 #[test]
-fn a_repeat_is_applied_again_beside_a_replica_without_votes_but_not_beside_a_subscriber() {
-    for (gives_results, acked, balance) in [(true, 2, 10), (false, 2, 5), (false, 1, 5)] {
-        let cluster = start_cluster();
-        let other = CursorId::new(Some(ONE), "other").unwrap();
-        let responder = Connector::from(servers(&cluster, "local")).outcomes(Some(ONE)).unwrap().into_async().unwrap();
-        add_cursor(&cluster, "other");
-        let disk = Disk::default();
-        let _a = run(open(&cluster, ONE, "a", &disk), deposit);
-        connect(&cluster, "alice").call(tx_id(1), &[ONE], b"5").unwrap();
-        registry_at(&cluster, None).ack_cursor(other, ParticipantSeq::new(1)).unwrap();
-        pass_retention(&cluster);
-
-        let repeat = connect(&cluster, "alice").send(tx_id(1), &[ONE], b"5").unwrap();
-        if gives_results {
-            responder.give(&repeat.ticket(), 0, b"10").unwrap();
-        }
-        registry_at(&cluster, None).ack_cursor(other, ParticipantSeq::new(acked)).unwrap();
-        assert_eq!(disk.balance_after(2), balance);
-    }
+fn a_repeat_whose_result_has_expired_is_not_applied() {
+    let cluster = start_cluster();
+    let disk = Disk::default();
+    let _a = run(open(&cluster, ONE, "a", &disk).keep_results(Span::new(1)), deposit);
+    let call = |number, data: &[u8]| connect(&cluster, "alice").call(tx_id(number), &[ONE], data);
+    assert_eq!(call(1, b"5").unwrap(), b"5");
+    assert_eq!(call(2, b"2").unwrap(), b"7");
+    pass_retention(&cluster);
+    let told = call(1, b"5");
+    assert!(matches!(told, Err(CallError::Outcome(OutcomeError::Expired))), "{told:?}");
+    assert_eq!(call(3, b"1").unwrap(), b"8");
 }
 
 #[test]
@@ -250,22 +244,15 @@ fn an_old_copy_finds_its_votes_before_the_cursor() {
 }
 
 #[test]
-fn a_service_that_can_have_no_vote_sequence_runs_without_one() {
+fn a_participant_that_can_have_no_vote_sequence_is_refused() {
     let cluster = start_cluster();
-    let mut client = connect(&cluster, "alice");
-    client.send(tx_id(0), &[NodeId::new(4_250_000_001)], b"in use").unwrap();
-    for service in [ONE, NodeId::new(50_000_000)] {
-        let _a = run(open(&cluster, service, "a", &Disk::default()), deposit);
-        let first = u64::from(service.get());
-        assert_eq!(failure(client.call(tx_id(first), &[service], b"five")), "no amount");
-        assert_eq!(client.call(tx_id(first + 1), &[service], b"5").unwrap(), b"5");
-        assert_eq!(cursor(&cluster, "votes.a"), None);
+    connect(&cluster, "alice").send(tx_id(0), &[NodeId::new(4_250_000_001)], b"in use").unwrap();
+    let refusal = run(open(&cluster, ONE, "a", &Disk::default()), deposit).stopped();
+    assert!(matches!(&refusal, ServeError::Unfit(why) if why.contains("another id")), "{refusal}");
 
-        let declared =
-            open(&cluster, service, "b", &Disk::default()).together(&[service, NodeId::new(2)], Timestamp::default());
-        let refusal = declared.map_or_else(|error| error, |service| run(service, deposit).stopped());
-        assert!(matches!(refusal, ServeError::Together(_)), "{refusal}");
-    }
+    let too_large = CursorId::new(Some(NodeId::new(50_000_000)), "a").unwrap();
+    let refusal = Connector::from(servers(&cluster, "local")).service(too_large, Disk::default().open()).unwrap_err();
+    assert!(matches!(&refusal, ServeError::Unfit(why) if why.contains("44967295")), "{refusal}");
 }
 
 #[ignore = "long"]
@@ -280,7 +267,8 @@ fn a_replica_in_a_long_call_is_not_called_absent_and_follows_a_no_from_meanwhile
     });
     let options = Options { timeout: Span::secs(6), ..Options::default() };
     let told = Connector::from(servers(&cluster, "alice")).connect(options).unwrap().call(tx_id(1), &[ONE], b"5");
-    assert!(matches!(told, Err(CallError::Outcome(OutcomeError::Timeout))), "{told:?}");
+    let Err(CallError::Outcome(OutcomeError::Stalled(why))) = told else { panic!("{told:?}") };
+    assert!(why.contains("in its function, on call 1"), "{why}");
     fail(&cluster, 1).unwrap();
     release.send(()).unwrap();
     assert_eq!(disk.balance_after(1), 0);

@@ -1,42 +1,50 @@
 //! Calls to several services.
 use ordain::{
-    Call, CallError, Connector, Difference, Failure, NodeId, OutcomeError, ParticipantSeq, ServeError, Span, Timestamp,
+    Call, CallError, Connector, Difference, Failure, NodeId, Options, OutcomeError, ParticipantSeq, SendError,
+    ServeError, Span,
 };
 
-use crate::support::data::failure;
-use crate::support::data::{connect, servers};
+use crate::support::data::{connect, failure, servers};
+use crate::support::keys::expect;
 use crate::support::replica::{
-    Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, open, pass_retention, run, start_cluster,
+    Account, Disk, ONE, Returned, Running, TWO, await_cursor, await_service, deposit, open, pass_retention, run,
+    start_cluster,
 };
 use crate::support::{Cluster, tx_id, wait_until};
 
 const BOTH: [NodeId; 2] = [ONE, TWO];
+const THREE: NodeId = NodeId::new(3);
 
 /// Moves 10 from the first shard to the second. The data may name a shard that fails.
-fn transfer(shard: NodeId, account: &mut Account, call: &Call<'_>) -> Returned {
-    account.balance += if shard == ONE { -10 } else { 10 };
-    if call.data == shard.to_string().as_bytes() {
-        return Err(format!("declined by {shard}").into());
+fn transfer(account: &mut Account, call: &mut Call<'_>) -> Returned {
+    account.balance += if call.participant == ONE { -10 } else { 10 };
+    if call.data == call.participant.to_string().as_bytes() {
+        return Err(format!("failed at {}", call.participant).into());
     }
     Ok(account.balance.to_string().into())
 }
 
-fn start(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk, together: &[NodeId]) -> Running {
-    let service = open(cluster, shard, name, disk).together(together, Timestamp::default()).unwrap();
-    run(service, move |account, call| transfer(shard, account, call))
+fn start(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk) -> Running {
+    run(open(cluster, shard, name, disk), transfer)
+}
+
+/// Makes a participant a service, whose only replica has one call, and is down.
+fn add_dead_shard(cluster: &Cluster, shard: NodeId, disk: &Disk) {
+    let _replica = run(open(cluster, shard, "dead", disk), deposit);
+    await_service(cluster, shard);
 }
 
 #[test]
 fn a_call_takes_effect_at_all_shards_or_at_none_and_only_once() {
     let cluster = start_cluster();
     let replicas = [(ONE, "a"), (ONE, "b"), (TWO, "a"), (TWO, "b")].map(|(shard, name)| (shard, name, Disk::default()));
-    let start_all = || replicas.each_ref().map(|(shard, name, disk)| start(&cluster, *shard, name, disk, &BOTH));
+    let start_all = || replicas.each_ref().map(|(shard, name, disk)| start(&cluster, *shard, name, disk));
     let balances = |calls| replicas.each_ref().map(|(.., disk)| disk.balance_after(calls));
     let call = |number, data: &[u8]| connect(&cluster, "alice").call(tx_id(number), &BOTH, data);
     let running = start_all();
     assert_eq!(call(1, b"pay").unwrap(), b"-10");
-    assert_eq!(failure(call(2, b"1")), "declined by 1");
-    assert_eq!(failure(call(3, b"2")), "declined by 2");
+    assert_eq!(failure(call(2, b"1")), "failed at 1");
+    assert_eq!(failure(call(3, b"2")), "failed at 2");
     assert_eq!(balances(3), [-10, -10, 10, 10]);
     drop(running);
     pass_retention(&cluster);
@@ -46,7 +54,7 @@ fn a_call_takes_effect_at_all_shards_or_at_none_and_only_once() {
         .fail_call(TWO, ParticipantSeq::new(4), "poison", Span::secs(60))
         .unwrap();
     let _running = start_all();
-    assert_eq!(failure(call(4, b"pay")), "poison");
+    assert!(failure(call(4, b"pay")).contains("poison"));
     assert_eq!(call(5, b"pay").unwrap(), b"-20");
     assert_eq!(call(1, b"pay").unwrap(), b"-10");
     assert_eq!(balances(6), [-20, -20, 20, 20]);
@@ -56,17 +64,16 @@ fn a_call_takes_effect_at_all_shards_or_at_none_and_only_once() {
 fn a_caller_gets_the_result_of_each_shard_or_a_decline() {
     let cluster = start_cluster();
     let disks = [Disk::default(), Disk::default()];
-    let open_shard = |shard, disk| open(&cluster, shard, "a", disk).together(&BOTH, Timestamp::default()).unwrap();
-    let _seats = run(open_shard(ONE, &disks[0]), |account, call| {
+    let _seats = run(open(&cluster, ONE, "a", &disks[0]), |account, call| {
         account.balance += 1;
-        call.give_verdict(&[40])?;
+        call.give_verdict(&[40; 8_192])?;
         match call.data {
             b"fail" => Err("ordain.Declined: by accident".into()),
             _ => Ok(b"booked".to_vec()),
         }
     });
-    let _wallets = run(open_shard(TWO, &disks[1]), |account, call| {
-        account.balance -= i64::from(call.verdict_of(ONE)?[0]);
+    let _wallets = run(open(&cluster, TWO, "a", &disks[1]), |account, call| {
+        account.balance -= i64::from(call.verdict_of(ONE)?[8_191]);
         if account.balance < -50 {
             return Err(Failure::Declined("short".to_owned()));
         }
@@ -82,106 +89,115 @@ fn a_caller_gets_the_result_of_each_shard_or_a_decline() {
 }
 
 #[test]
-fn a_call_fails_at_both_shards_if_only_one_declares_them() {
+fn a_call_fails_if_a_shard_reads_a_later_verdict_or_one_that_is_not_given() {
     let cluster = start_cluster();
+    let _one = run(open(&cluster, ONE, "a", &Disk::default()), deposit);
+    let _two = run(open(&cluster, TWO, "a", &Disk::default()), |_, call| call.verdict_of(ONE).map(<[u8]>::to_vec));
     let mut client = connect(&cluster, "alice");
+    assert!(failure(client.call(tx_id(1), &BOTH, b"1")).contains("gives no verdict"));
+    assert!(failure(client.call(tx_id(2), &[TWO, ONE], b"1")).contains("listed before it"));
+    assert!(failure(client.call(tx_id(3), &[TWO], b"1")).contains("not another participant"));
+    assert_eq!(client.call(tx_id(4), &[ONE], b"1").unwrap(), b"1");
+}
+
+#[test]
+fn a_participant_needs_a_role_beside_a_service_and_an_observer_has_no_say() {
+    let cluster = start_cluster();
+    let disk = Disk::default();
+    let _one = run(open(&cluster, ONE, "a", &disk).together(&BOTH).unwrap(), deposit);
+    await_service(&cluster, ONE);
+    let options = Options { timeout: Span::secs(2), ..Options::default() };
+    let told = Connector::from(servers(&cluster, "alice")).connect(options).unwrap().send(tx_id(1), &[ONE, THREE], b"5");
+    assert!(matches!(told, Err(SendError::NoRole(THREE))), "{told:?}");
+
+    expect(&cluster, "participant observe 3", 0, "observer");
+    let call = || connect(&cluster, "alice").call(tx_id(2), &[ONE, THREE], b"5");
+    assert_eq!(call().unwrap(), b"5");
+    pass_retention(&cluster);
+    assert_eq!(call().unwrap(), b"5");
+    assert_eq!(disk.balance_after(3), 5);
+    let refusal = run(open(&cluster, THREE, "a", &Disk::default()), deposit).stopped();
+    assert!(matches!(refusal, ServeError::Vote(SendError::OtherRole(THREE))), "{refusal}");
+}
+
+#[test]
+fn a_call_that_names_a_service_outside_the_list_is_declined_everywhere() {
+    let cluster = start_cluster();
     let disks = [Disk::default(), Disk::default()];
-    let _one = start(&cluster, ONE, "one", &disks[0], &BOTH);
-    // Its declaration precedes its first vote.
-    failure(client.call(tx_id(1), &[ONE], b"1"));
-    let _two = start(&cluster, TWO, "two", &disks[1], &[]);
-    assert!(failure(client.call(tx_id(2), &BOTH, b"pay")).contains("the same `together`"));
-    assert_eq!([disks[0].balance_after(2), disks[1].balance_after(1)], [0, 0]);
-}
-
-#[test]
-fn a_shard_stops_once_if_the_other_has_committed_alone() {
-    let cluster = start_cluster();
-    let _two = start(&cluster, TWO, "two", &Disk::default(), &[]);
-    connect(&cluster, "alice").call(tx_id(1), &[TWO, ONE], b"pay").unwrap();
-    let disk = Disk::default();
-    let stopped = start(&cluster, ONE, "one", &disk, &BOTH).stopped();
-    assert!(matches!(&stopped, ServeError::Together(text) if text.contains("participant 2 has finished")), "{stopped}");
-    let _one = start(&cluster, ONE, "one", &disk, &[]);
-    assert_eq!(disk.balance_after(1), -10);
-    await_cursor(&cluster, "stopped.one", None);
-}
-
-#[test]
-fn a_verdict_outlives_a_failure_only_if_it_was_sent() {
-    let cluster = start_cluster();
-    let mut client = connect(&cluster, "alice");
-    let one = run(open(&cluster, ONE, "a", &Disk::default()), |_, call| {
-        call.give_verdict(&[7; 1_024])?;
-        if call.data == b"wait" {
-            call.verdict_of(TWO)?;
-        }
-        Err("x".repeat(1_024).into())
-    });
-    let _two = run(open(&cluster, TWO, "two", &Disk::default()), |_, call| call.verdict_of(ONE).map(<[u8]>::to_vec));
-    let tickets =
-        [(1, b"fail"), (2, b"wait")].map(|(number, data)| client.send(tx_id(number), &BOTH, data).unwrap().ticket());
-    await_cursor(&cluster, "a", Some(2));
-    drop(one);
-
-    // This replica has only the votes to go by.
-    let _late = run(open(&cluster, ONE, "b", &Disk::default()), deposit);
-    let mut asker = Connector::from(servers(&cluster, "alice")).outcomes(None).unwrap();
-    let mut outcome = |call: usize, number| asker.wait(&tickets[call], ONE, number, Span::secs(60)).map_err(Into::into);
-    assert_eq!(failure(outcome(0, 1)), "x".repeat(1_024));
-    assert_eq!(failure(outcome(1, 0)), "x".repeat(1_024));
-    assert_eq!(outcome(1, 1).unwrap(), [7; 1_024]);
-}
-
-#[test]
-fn a_split_call_stops_the_shard_at_every_start_until_it_is_trusted() {
-    let cluster = start_cluster();
-    let _two = start(&cluster, TWO, "two", &Disk::default(), &[]);
-    let place = connect(&cluster, "alice").send(tx_id(1), &BOTH, b"1").unwrap();
-    await_cursor(&cluster, "two", Some(1));
-    let disk = Disk::default();
-    for _ in 0..2 {
-        let stopped = start(&cluster, ONE, "one", &disk, &BOTH).stopped();
-        assert!(stopped.to_string().contains("has committed it alone"), "{stopped}");
-    }
-    let _one = run(open(&cluster, ONE, "one", &disk).trust_through(place.order), deposit);
-    assert_eq!(disk.balance_after(1), 0);
-}
-
-#[test]
-fn shards_that_commit_together_refuse_a_later_starting_time() {
-    let cluster = start_cluster();
-    let disk = Disk::default();
-    let one = start(&cluster, ONE, "one", &disk, &BOTH);
-    let _two = start(&cluster, TWO, "two", &Disk::default(), &BOTH);
-    connect(&cluster, "alice").call(tx_id(1), &BOTH, b"pay").unwrap();
-    drop(one);
-    let later = open(&cluster, ONE, "one", &disk).together(&BOTH, Timestamp::new(u64::MAX)).unwrap();
-    assert!(run(later, deposit).stopped().to_string().contains("Keep the original starting time"));
+    let _one = run(open(&cluster, ONE, "a", &disks[0]).together(&BOTH).unwrap(), deposit);
+    let _three = run(open(&cluster, THREE, "a", &disks[1]), deposit);
+    let told = connect(&cluster, "alice").call(tx_id(1), &[ONE, THREE], b"5");
+    assert!(matches!(&told, Err(CallError::Outcome(OutcomeError::Declined(text))) if text.contains("service 3")), "{told:?}");
+    assert_eq!(disks.each_ref().map(|disk| disk.balance_after(1)), [0, 0]);
 }
 
 #[test]
 fn the_operator_ends_the_wait_for_a_shard_that_has_never_run() {
     let cluster = start_cluster();
-    let connector = Connector::from(servers(&cluster, "local"));
     let disks = [Disk::default(), Disk::default()];
-    let _one = start(&cluster, ONE, "one", &disks[0], &BOTH);
+    // This is ordered only because neither participant is a service yet.
     connect(&cluster, "alice").send(tx_id(1), &BOTH, b"pay").unwrap();
-    let mut votes = connector.subscribe(Some(NodeId::new(4_250_000_002)), ordain::Bookmark::START).unwrap();
-    wait_until("the hello and the yes", || votes.next_batch(2, Span::millis(20)).unwrap().position().seq.get() >= 2);
-    connector.fail_call(ONE, ParticipantSeq::new(1), "no such shard", Span::secs(60)).unwrap();
+    let _one = start(&cluster, ONE, "one", &disks[0]);
+    let connector = Connector::from(servers(&cluster, "local"));
+    let fail = || connector.fail_call(ONE, ParticipantSeq::new(1), "no such shard", Span::secs(5));
+    wait_until("the call to be failed", || fail().is_ok());
     assert_eq!(disks[0].balance_after(1), 0);
-    let _two = start(&cluster, TWO, "two", &disks[1], &BOTH);
+    let _two = start(&cluster, TWO, "two", &disks[1]);
     assert_eq!(disks[1].balance_after(1), 0);
 }
 
+#[ignore = "long"]
 #[test]
-fn a_replica_that_has_read_another_verdict_stops_although_its_result_is_the_same() {
+fn a_timeout_names_the_dead_shard_and_with_vote_timeout_only_its_calls_fail() {
+    let cluster = start_cluster();
+    let disks = [Disk::default(), Disk::default()];
+    add_dead_shard(&cluster, TWO, &disks[1]);
+    let patient = run(open(&cluster, ONE, "a", &disks[0]), deposit);
+    let mut client = connect(&cluster, "alice");
+    client.send(tx_id(1), &BOTH, b"5").unwrap();
+    let options = Options { timeout: Span::secs(1), ..Options::default() };
+    let mut hasty = Connector::from(servers(&cluster, "alice")).connect(options).unwrap();
+    wait_until("the dead shard to be named", || {
+        let told = hasty.call(tx_id(2), &[ONE], b"1").unwrap_err().to_string();
+        told.contains("no replica of service 2 is listening") && told.contains("vote_timeout")
+    });
+    drop(patient);
+
+    let _one = run(open(&cluster, ONE, "a", &disks[0]).vote_timeout(Span::millis(500)), deposit);
+    assert_eq!(client.call(tx_id(2), &[ONE], b"1").unwrap(), b"1");
+    for (number, participants) in [(1, BOTH), (3, [TWO, ONE])] {
+        let told = client.call(tx_id(number), &participants, b"5");
+        assert!(matches!(told, Err(CallError::Outcome(OutcomeError::Unavailable { shard: TWO, .. }))), "{told:?}");
+    }
+    let _two = run(open(&cluster, TWO, "dead", &disks[1]), deposit);
+    assert_eq!(disks[1].balance_after(3), 0);
+    let mut number = 3;
+    wait_until("a call to both shards", || {
+        number += 1;
+        client.call(tx_id(number), &BOTH, b"5").is_ok()
+    });
+    assert_eq!(client.call(tx_id(0), &[TWO], b"0").unwrap(), b"5");
+}
+
+#[ignore = "long"]
+#[test]
+fn a_declined_call_does_not_wait_for_a_dead_shard() {
+    let cluster = start_cluster();
+    add_dead_shard(&cluster, TWO, &Disk::default());
+    let _one = run(open(&cluster, ONE, "a", &Disk::default()), |_, _| Err(Failure::Declined("retired".to_owned())));
+    for (number, participants) in [(1, BOTH), (2, [TWO, ONE])] {
+        let told = connect(&cluster, "alice").call(tx_id(number), &participants, b"5");
+        assert!(matches!(&told, Err(CallError::Outcome(OutcomeError::Declined(text))) if text == "retired"), "{told:?}");
+    }
+}
+
+#[test]
+fn all_replicas_read_the_decided_verdict_and_one_that_gives_another_stops() {
     let cluster = start_cluster();
     let sell = |name, price: &'static [u8]| {
         run(open(&cluster, ONE, name, &Disk::default()), move |_, call| {
             call.give_verdict(price)?;
-            Ok(call.verdict_of(TWO)?.to_vec())
+            Ok(Vec::new())
         })
     };
     let buy = |name, disk: &Disk| {
@@ -190,21 +206,14 @@ fn a_replica_that_has_read_another_verdict_stops_although_its_result_is_the_same
             Ok(Vec::new())
         })
     };
-    let disk = Disk::default();
-    let sound = [sell("a", &[10]), buy("b", &disk)];
+    let sound = [sell("a", &[10]), buy("b", &Disk::default())];
     connect(&cluster, "alice").call(tx_id(1), &BOTH, b"seat").unwrap();
-    await_cursor(&cluster, "a", Some(1));
     await_cursor(&cluster, "b", Some(1));
     drop(sound);
 
     let faulty = sell("c", &[99]);
-    let stop = buy("d", &Disk::default()).stopped();
-    assert!(matches!(stop, ServeError::Differs { how: Difference::OtherVerdicts, .. }), "{stop}");
-
-    // After a restart, a replica compares the verdicts that it had read from what it has stored.
-    let _restarted = buy("b", &disk);
+    let disk = Disk::default();
+    let _late = buy("d", &disk);
     assert!(matches!(faulty.stopped(), ServeError::Differs { how: Difference::OtherResults, .. }));
-    let _rebuilt = sell("e", &[10]);
-    connect(&cluster, "alice").call(tx_id(2), &BOTH, b"seat").unwrap();
-    assert_eq!(disk.balance_after(2), -20);
+    assert_eq!(disk.balance_after(1), -10);
 }

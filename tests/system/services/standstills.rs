@@ -1,7 +1,7 @@
 //! A service that stands still is reported, and a dead replica does not keep it so.
 use std::sync::mpsc;
 
-use ordain::{CursorId, CursorOptions, NodeId, Span, Timestamp};
+use ordain::{CursorId, CursorOptions, NodeId, Span};
 
 use crate::support::data::{connect, registry_at};
 use crate::support::keys::expect;
@@ -12,7 +12,15 @@ use crate::support::{Cluster, STEADY, free_ports, tx_id, wait_for, wait_until};
 const BOTH: [NodeId; 2] = [ONE, TWO];
 
 fn start_shard(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk) -> Running {
-    run(open(cluster, shard, name, disk).together(&BOTH, Timestamp::default()).unwrap(), deposit)
+    run(open(cluster, shard, name, disk), deposit)
+}
+
+/// Its verdicts make the votes on a call much longer than the call.
+fn start_wordy_shard(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk) -> Running {
+    run(open(cluster, shard, name, disk), |account, call| {
+        call.give_verdict(&[7; 300])?;
+        deposit(account, call)
+    })
 }
 
 fn list(cluster: &Cluster, flags: &str) -> String {
@@ -74,7 +82,7 @@ fn the_list_has_a_row_for_each_replica_and_points_to_a_function_that_hangs() {
         held.recv().unwrap_err();
         deposit(account, call)
     });
-    await_cursor(&cluster, "votes.a", Some(0));
+    wait_for("the hello", || cursor(&cluster, "votes.a").filter(|acked| *acked > 0));
     for name in ["b", "stopped.b"] {
         let id = CursorId::new(Some(ONE), name).unwrap();
         registry_at(&cluster, None).add_cursor(id, CursorOptions::default()).unwrap();
@@ -107,9 +115,9 @@ fn a_dead_replica_that_fills_the_votes_is_named_and_then_dropped() {
     let cluster = start_cluster();
     add_dead_replica(&cluster, Span::secs(3_600));
     let disk = Disk::default();
-    let _shards = [start_shard(&cluster, ONE, "one", &disk), start_shard(&cluster, TWO, "two", &Disk::default())];
+    let _shards = [start_wordy_shard(&cluster, ONE, "one", &disk), start_shard(&cluster, TWO, "two", &Disk::default())];
     let dead = start_shard(&cluster, ONE, "dead", &Disk::default());
-    await_cursor(&cluster, "votes.dead", Some(0));
+    wait_for("the hello", || cursor(&cluster, "votes.dead").filter(|acked| *acked > 0));
     drop(dead);
     let mut client = connect(&cluster, "alice");
     // These calls fit the quota, and their votes do not.
@@ -134,10 +142,7 @@ fn the_votes_that_are_kept_for_a_replica_that_has_never_run_stall_no_shard() {
     let cluster = start_cluster();
     add_dead_replica(&cluster, Span::secs(3_600));
     let disk = Disk::default();
-    let _one = start_shard(&cluster, ONE, "one", &disk);
-    // The second shard votes last, and its long name makes its votes the larger ones. So it is the one that is refused.
-    let service = open(&cluster, TWO, &"two".repeat(10), &Disk::default());
-    let _two = run(service.together(&BOTH, Timestamp::default()).unwrap(), deposit);
+    let _shards = [start_wordy_shard(&cluster, ONE, "one", &disk), start_shard(&cluster, TWO, "two", &Disk::default())];
     let mut client = connect(&cluster, "alice");
     for number in 1..=100 {
         client.send(tx_id(number), &BOTH, b"1").unwrap();

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
 use ordain::{
-    Ask, Bookmark, Call, Commit, Connector, CursorId, Failure, NodeId, OrderNo, Record, ServeError, Service, Span,
-    Store, StoreError, StoredId,
+    Ask, Bookmark, Call, Commit, Connector, CursorId, Failure, Kept, NodeId, OrderNo, Record, ServeError, Service, Span,
+    Store, StoreError, StoredId, TxId,
 };
 
 use crate::support::data::{connect, registry_at, servers};
@@ -31,6 +31,12 @@ pub(crate) struct Disk(Arc<Mutex<Committed>>);
 impl Disk {
     pub(crate) fn copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.0.lock().unwrap().clone())))
+    }
+
+    pub(crate) fn open(&self) -> Account {
+        let balance = self.0.lock().unwrap().balance;
+        let disk = self.clone();
+        Account { balance, is_full: false, dies_after_commit: false, before: balance, before_kept: Vec::new(), disk }
     }
 
     /// The bookmark and the votes of the last commit.
@@ -58,7 +64,9 @@ pub(crate) struct Account {
     pub(crate) balance: i64,
     pub(crate) is_full: bool,
     pub(crate) dies_after_commit: bool,
+    /// The balance before the running call, and before each call of the batch.
     before: i64,
+    before_kept: Vec<i64>,
     disk: Disk,
 }
 
@@ -72,6 +80,20 @@ impl Store for Account {
         Ok(())
     }
 
+    fn check(&mut self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn keep(&mut self) -> Result<Kept, Failure> {
+        self.before_kept.push(self.before);
+        Ok(Kept::Shared)
+    }
+
+    fn roll_back(&mut self, count: usize) -> Result<usize, StoreError> {
+        self.balance = self.before_kept.drain(count..).next().unwrap_or(self.balance);
+        Ok(count)
+    }
+
     fn undo(&mut self) -> Result<(), StoreError> {
         self.balance = self.before;
         Ok(())
@@ -83,10 +105,17 @@ impl Store for Account {
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         let mut committed = self.disk.0.lock().unwrap();
+        self.before_kept.clear();
         committed.balance = self.balance;
         committed.bookmark = commit.bookmark.to_string();
         committed.votes = commit.votes.to_owned();
         committed.records.extend(commit.records.iter().map(|(_, record)| (record.order(), record.clone())));
+        if let Some(time) = commit.expire_before {
+            let Committed { records, ids, .. } = &mut *committed;
+            for expired in ids.values().filter(|id| id.ts < time) {
+                records.remove(&expired.order);
+            }
+        }
         committed.ids.extend(commit.ids.iter().map(|id| (id.key, *id)));
         if self.dies_after_commit { Err("killed".into()) } else { Ok(()) }
     }
@@ -126,9 +155,7 @@ pub(crate) fn open(cluster: &Cluster, service: NodeId, name: &str, disk: &Disk) 
 }
 
 pub(crate) fn open_with(connector: &Connector, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
-    let balance = disk.0.lock().unwrap().balance;
-    let account = Account { balance, is_full: false, dies_after_commit: false, before: balance, disk: disk.clone() };
-    connector.service(CursorId::new(Some(service), name).unwrap(), account).unwrap()
+    connector.service(CursorId::new(Some(service), name).unwrap(), disk.open()).unwrap()
 }
 
 /// Dropping it ends the replica, which must not have stopped.
@@ -177,6 +204,11 @@ pub(crate) fn cursor(cluster: &Cluster, name: &str) -> Option<u64> {
 
 pub(crate) fn await_cursor(cluster: &Cluster, name: &str, expected: Option<u64>) {
     wait_until(name, || cursor(cluster, name) == expected);
+}
+
+/// Waits until a service's replicas have caught up, by a call that changes nothing.
+pub(crate) fn await_service(cluster: &Cluster, service: NodeId) {
+    connect(cluster, "alice").call(TxId::random().unwrap(), &[service], b"0").unwrap();
 }
 
 /// Pushes all ids, and all that no cursor keeps, out of the servers' memory.
