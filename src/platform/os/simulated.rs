@@ -38,8 +38,6 @@ pub struct Host {
     pub suspend: Option<fn(LocalTime)>,
     /// Gives each socket a port of its own. Without it, all share `received` and `sent`.
     pub ports: Option<Ports>,
-    /// A service's replica on it behaves as one of 0.1.3 or 0.1.4, which cannot read windows.
-    pub predates_windows: bool,
 }
 
 /// A datagram, with the address of its other end.
@@ -154,12 +152,6 @@ pub(crate) fn with<T>(call: impl FnOnce(&mut Host) -> T) -> Option<T> {
 #[must_use]
 pub fn is_running() -> bool {
     with(|_| ()).is_some()
-}
-
-/// Whether this thread runs on a simulated host with [`Host::predates_windows`].
-#[must_use]
-pub fn predates_windows() -> bool {
-    with(|host| host.predates_windows).unwrap_or(false)
 }
 
 /// The next random seed of a simulated host.

@@ -58,13 +58,13 @@
 //!
 //! | | checked in the schedules of `services` |
 //! |---|---|
-//! | I50 | in the end every replica holds what a serial execution gives, in which an id counts once, shards that commit together fail together and read each other's verdicts, and a sound call fails only by the operator, or by a faulty replica whose peers may be away |
-//! | I51 | no replica applies a failed call that shards commit together, and none applies without a yes what was doubted before its start; a database that has a lost call applies, answers and votes on nothing of the new history, and its replica stops with `beyond_cut` |
-//! | I52 | a caller hears only what is synced, and what that execution gives, unless the answer rests on a yes that has lost the race, or was given before a restore and rests on a decision that this has lost |
-//! | I53 | a replica stops only for a fault that it had, and reports it; a second process under its name stops, and so does one whose list lacks a partner, or whose release cannot read windows |
-//! | I54 | a replica votes on a call only when all earlier ones have a vote |
-//! | I55 | a fresh read sees a prefix of that execution, with every call that any server had delivered when it began; the exceptions are those of I52 |
-//! | I56 | unless a fault may fail it, a call is declined or fails for a reason that the serial execution gives; a decline names a shard that declines; a healthy replica doubts no call that it declines |
+//! | I50 | in the end every replica holds what a serial execution gives, in which an id counts once, and a call takes effect at all its shards or at none; a good call fails only by the operator, for a shard that looks dead, or by a faulty replica that no peer has overruled in time |
+//! | I51 | decisions follow each other without a gap, and agree with that execution; a replica commits only what is decided; a database that has a lost call applies, answers and votes on nothing of the new history, and its replica stops with `beyond_cut` |
+//! | I52 | a caller hears only what a store has committed, what that execution gives, and what earlier callers have heard, unless a restore has lost the decision |
+//! | I53 | a replica stops only for a fault that it had, and reports it; a second process under its name stops; one that has stayed behind a standby survives the failover |
+//! | I54 | a replica keeps to the contract of `Store` |
+//! | I55 | a fresh read sees a prefix of that execution, with every call that any server had delivered when it began |
+//! | I56 | a call fails for a reason that one of its functions, a guard or a fault has given; a decline names a shard that declines |
 //!
 //! | | checked in the schedules of `standby` |
 //! |---|---|

@@ -52,12 +52,7 @@ impl UserHost {
         self.wake_at = now;
     }
 
-    /// Chooses the release of the next program: today's, or one that cannot read windows.
-    pub(crate) const fn set_predates_windows(&mut self, predates_windows: bool) {
-        self.host.predates_windows = predates_windows;
-    }
-
-    /// Cuts off one socket, so that a replica may answer without voting, or get calls without the votes.
+    /// Cuts off one socket, so that a replica cannot vote, or gets calls without the decisions.
     pub(crate) fn block_socket(&mut self, rng: &mut fastrand::Rng, until: u64) {
         self.blocked = rng.choice(self.ports().received.keys()).map(|port| (*port, until));
     }

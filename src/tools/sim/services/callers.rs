@@ -1,96 +1,97 @@
-//! The programs of callers, and of the operator who fails a call.
+//! The programs of callers, and of the operator.
 use std::error::Error;
 
 use ordain_client::{
-    Ask, CallError, CallFailed, Client, Connector, FailCallError, Options, OutcomeError, WaitFor, split_results,
+    Ask, CallError, Client, Connector, FailCallError, Options, OutcomeError, Registry, WaitFor, split_results,
 };
 use ordain_os::poll;
 use ordain_types::{DATA_MAX, NodeId, ParticipantSeq, Span, TxId};
+use ordain_wire::data::voting::{Message, VERDICT_MAX};
+use ordain_wire::data::votes;
 
-use super::bank::{DECLINED, Kind, Outcome, Transfer};
+use super::bank::{DECLINED, Kind, Outcome, Transfer, Verdicts};
 use super::coverage::Tried;
 use super::log::{CallId, FailedByVeto, Heard, SharedLog};
-use super::plan::{Coupling, Plan, Trouble, pick};
+use super::plan::{OBSERVER, Plan, Trouble, one_in, pick};
+
+/// The reason of every call that the operator fails.
+pub(super) const VETO_REASON: &str = "failed by the operator";
+/// How the reason begins if a shard was down, by `docs/reference/vote-format.md`. The shard's id follows.
+pub(super) const UNAVAILABLE: &str = "ordain.Unavailable: shard ";
 
 /// An error here is one that the program should never get.
 pub(super) type Exit = Result<(), Box<dyn Error>>;
 
-pub(super) fn deposit(rng: &mut fastrand::Rng, shard: NodeId) -> Transfer {
+pub(super) fn draw_id(rng: &mut fastrand::Rng) -> TxId {
+    TxId::new(rng.u128(1..).to_le_bytes())
+}
+
+/// A transfer that never overdraws an account.
+pub(super) fn deposit(rng: &mut fastrand::Rng, participants: &[NodeId]) -> Transfer {
     Transfer {
-        tx: TxId::new(rng.u128(..).to_le_bytes()),
-        shards: vec![shard],
+        tx: draw_id(rng),
+        participants: participants.to_vec(),
         kind: Kind::Sound,
-        // The first shard pays the amount, so a negative one adds to its balance.
-        amount: -1,
-        has_verdicts: false,
+        amount: 0,
+        verdicts: Verdicts::None,
+        output_len: 0,
         memo_len: 0,
     }
 }
 
-fn draw_shards(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<NodeId> {
+/// One shard, a pair or a triple, and seldom more.
+pub(super) fn draw_shards(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<NodeId> {
     let mut shards = plan.shard_ids();
     rng.shuffle(&mut shards);
-    shards.truncate(rng.usize(1..=shards.len()));
+    shards.truncate(pick(rng, &[1, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 5]));
     shards
 }
 
-fn draw_transfer(plan: &Plan, shards: Vec<NodeId>, rng: &mut fastrand::Rng) -> Transfer {
-    let kind = match rng.u32(0..20) {
+fn draw_kind(plan: &Plan, rng: &mut fastrand::Rng) -> Kind {
+    match rng.u32(0..48) {
         0 => Kind::Malformed,
         1 => Kind::ClosedAccount,
         2 => Kind::BreaksConstraint,
-        3 | 4 if plan.trouble == Trouble::Poison => Kind::Poison,
-        5 | 6 => Kind::Unwanted,
+        3 | 4 => Kind::Fragile,
+        5..8 if plan.trouble == Trouble::Poison => Kind::Poison,
+        8..11 => Kind::Unwanted,
+        11..17 => Kind::Picky,
         _ => Kind::Sound,
+    }
+}
+
+pub(super) fn draw_transfer(plan: &Plan, rng: &mut fastrand::Rng) -> Transfer {
+    let mut participants = draw_shards(plan, rng);
+    if plan.has_observer && one_in(rng, 4) {
+        participants.insert(rng.usize(1..=participants.len()), OBSERVER);
+    }
+    let with_verdicts = pick(rng, &[Verdicts::Chain, Verdicts::Chain, Verdicts::All, Verdicts::Absent]);
+    let mut transfer = Transfer {
+        kind: draw_kind(plan, rng),
+        amount: rng.i8(-50..80),
+        verdicts: if one_in(rng, 3) { with_verdicts } else { Verdicts::None },
+        ..deposit(rng, &participants)
     };
-    let has_verdicts = plan.coupling == Coupling::Together && shards.len() > 1 && rng.bool();
-    let tx = TxId::new(rng.u128(..).to_le_bytes());
+    if plan.has_long_data && one_in(rng, 5) {
+        let longest = u16::try_from(VERDICT_MAX).expect("a verdict is short");
+        transfer.output_len = if rng.bool() { longest } else { rng.u16(500..longest) };
+    }
     // Longer or more memos would fill the backlog of a replica that is away.
-    let is_long = plan.has_long_data && rng.u32(0..4) == 0;
-    let memo_len = if is_long { rng.usize(DATA_MAX..3 * DATA_MAX) } else { 0 };
-    Transfer { tx, shards, kind, amount: rng.i8(-50..80), has_verdicts, memo_len }
-}
-
-/// The transfers of several callers who call at the same time, mostly to the same shards, so that windows come about.
-pub(super) fn draw_burst(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Vec<Transfer>> {
-    let mut usual = plan.shard_ids();
-    usual.truncate(rng.usize(2..=usual.len()));
-    let has_verdicts = rng.bool();
-    let mut callers = vec![Vec::new(); rng.usize(5..10)];
-    for transfers in &mut callers {
-        for _ in 0..rng.usize(1..4) {
-            rng.shuffle(&mut usual);
-            let shards = match rng.u32(0..16) {
-                0 => draw_shards(plan, rng),
-                1..5 => vec![usual[0]],
-                _ => usual.clone(),
-            };
-            let mut transfer = draw_transfer(plan, shards, rng);
-            transfer.has_verdicts &= has_verdicts;
-            // Each failure ends a window, so there must be fewer than among other calls.
-            if transfer.kind != Kind::Unwanted && rng.u32(0..3) > 0 {
-                transfer.kind = Kind::Sound;
-            }
-            transfers.push(transfer);
-        }
+    if plan.has_long_data && one_in(rng, 6) {
+        transfer.memo_len = rng.usize(DATA_MAX..3 * DATA_MAX);
     }
-    callers
+    transfer
 }
 
+/// The transfers of one caller, who repeats the first.
 pub(super) fn draw_transfers(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Transfer> {
-    let mut transfers = Vec::new();
-    for _ in 0..rng.usize(2..8) {
-        let shards = draw_shards(plan, rng);
-        transfers.push(draw_transfer(plan, shards, rng));
-    }
-    // The first transfer is repeated, unless its shards commit separately: a repeat would then need a token.
-    if transfers[0].shards.len() == 1 || plan.coupling == Coupling::Together {
-        transfers.push(transfers[0].clone());
-    }
+    let mut transfers: Vec<_> = (0..rng.usize(2..6)).map(|_| draw_transfer(plan, rng)).collect();
+    transfers.push(transfers[0].clone());
     transfers
 }
 
 pub(super) struct Caller {
+    pub(super) principal: &'static str,
     pub(super) connector: Connector,
     pub(super) log: SharedLog,
     pub(super) rng: fastrand::Rng,
@@ -101,7 +102,7 @@ impl Caller {
     pub(super) fn call_all(&mut self, transfers: &[Transfer]) -> Exit {
         let mut client = self.connect()?;
         for (index, transfer) in transfers.iter().enumerate() {
-            let most = pick(&mut self.rng, &[1, 30, 600]);
+            let most = pick(&mut self.rng, &[1, 30, 400]);
             poll::pause(Span::millis(self.rng.u64(0..most)))?;
             // A repeat comes from a process that has only the id, as after a retry of an HTTP request.
             if transfers[..index].contains(transfer) {
@@ -118,50 +119,65 @@ impl Caller {
         transfers.iter().try_for_each(|transfer| self.call(&mut client, transfer))
     }
 
+    /// Has the calls ordered, and waits for no result. So they pile up, and share votes.
+    pub(super) fn send_all(&self, transfers: &[Transfer]) -> Exit {
+        let mut client = self.connect()?;
+        for transfer in transfers {
+            self.log.borrow_mut().sent.push((self.principal, transfer.clone()));
+            // What a sender is told is judged by I20 and I30.
+            if client.send(transfer.tx, &transfer.participants, &transfer.data()).is_err() {
+                client = self.connect()?;
+            }
+        }
+        Ok(())
+    }
+
     fn connect(&self) -> Result<Client, Box<dyn Error>> {
-        let options = Options { in_flight_max: 2, participants_max: 4, ..Options::default() };
+        let options = Options { in_flight_max: 2, participants_max: 9, timeout: Span::secs(4), ..Options::default() };
         Ok(self.connector.client(options)?)
     }
 
     /// Calls until there is an outcome, or until the servers cannot tell what has become of the transaction.
     fn call(&self, client: &mut Client, transfer: &Transfer) -> Exit {
-        let ask = Ask { tx: transfer.tx, participants: &transfer.shards, depth: 0, user: 0 };
+        self.log.borrow_mut().sent.push((self.principal, transfer.clone()));
+        let ask = Ask { tx: transfer.tx, participants: &transfer.participants, depth: 0, user: 0 };
+        // An observer gives no result.
+        let wait_for = if transfer.participants.contains(&OBSERVER) { WaitFor::Result } else { self.wait_for };
+        let first = transfer.participants[0];
         loop {
             // This is `Client::call`, which does not show the place.
-            let sent = client.run_request(&ask, &transfer.data(), None, self.wait_for);
+            let sent = client.run_request(&ask, &transfer.data(), None, wait_for);
             let place = sent.as_ref().ok().and_then(|sent| sent.result.as_ref().ok());
             let call = place.map(|place| (place.order, place.ts));
             let declined_by = sent.as_ref().ok().and_then(|sent| sent.declined_by);
-            let first = transfer.shards[0];
-            let outcomes: Vec<(NodeId, Outcome)> =
-                match sent.map_err(CallError::Send).and_then(|sent| sent.into_result()) {
-                    Ok(joined) if self.wait_for == WaitFor::AllResults => {
-                        let results = split_results(&joined);
-                        if results.len() != transfer.shards.len() {
-                            return Err(format!("{} results of {} shards", results.len(), transfer.shards.len()).into());
-                        }
-                        let text = |result: &[u8]| String::from_utf8_lossy(result).into_owned();
-                        results.iter().map(|(shard, result)| (*shard, Ok(text(result)))).collect()
-                    }
-                    Ok(result) => vec![(first, Ok(String::from_utf8(result)?))],
-                    Err(CallError::Outcome(OutcomeError::Failed(reason))) => vec![(first, Err(reason))],
-                    Err(CallError::Outcome(OutcomeError::Declined(text))) => {
-                        vec![(first, Err(format!("{DECLINED}{text}")))]
-                    }
-                    Err(CallError::Outcome(OutcomeError::Timeout | OutcomeError::Unattended(_))) => continue,
-                    // What a sender is told is judged by I20 and I30.
-                    Err(CallError::Send(_) | CallError::Outcome(OutcomeError::Lost)) => {
-                        *client = self.connect()?;
+            let outcomes = match sent.map_err(CallError::Send).and_then(|sent| sent.into_result()) {
+                Ok(joined) if wait_for == WaitFor::AllResults => results_in(&joined, transfer)?,
+                Ok(result) => vec![(first, Ok(String::from_utf8(result)?))],
+                Err(CallError::Outcome(error)) if error.is_timeout() => {
+                    if self.log.borrow().dead_shard.is_some_and(|dead| transfer.participants.contains(&dead)) {
                         return Ok(());
                     }
-                    Err(error) => return Err(error.into()),
-                };
+                    continue;
+                }
+                Err(CallError::Outcome(OutcomeError::Expired)) => {
+                    self.log.borrow_mut().coverage.count(Tried::Expired);
+                    return Ok(());
+                }
+                // What a sender is told is judged by I20 and I30.
+                Err(CallError::Send(_) | CallError::Outcome(OutcomeError::Lost)) => {
+                    *client = self.connect()?;
+                    return Ok(());
+                }
+                Err(error) => vec![(first, Err(reason_of(error)?))],
+            };
             let call = call.ok_or("an outcome without a place")?;
             let mut log = self.log.borrow_mut();
             for (shard, outcome) in outcomes {
-                let was_durable = log.durable.contains(&(shard, call, outcome.clone()));
+                if outcome.as_ref().is_ok_and(|result| result.len() > DATA_MAX) {
+                    log.coverage.count(Tried::LongResult);
+                }
                 let at = log.now;
-                log.heard.push(Heard { shard, call, outcome, declined_by, was_durable, at });
+                log.heard.push(Heard { shard, call, outcome, declined_by, at });
                 log.coverage.count(if shard == first { Tried::Answer } else { Tried::LaterResult });
             }
             return Ok(());
@@ -170,9 +186,9 @@ impl Caller {
 
     /// What `ordain participant fail` does. If it fails and the call is deadly, a replica's next death repeats it.
     pub(super) fn fail(&self, shard: NodeId, seq: ParticipantSeq, call: CallId) -> Exit {
-        self.log.borrow_mut().vetoed.insert((shard, call));
-        match self.connector.fail_call(shard, seq, "failed by the operator", Span::secs(5)) {
-            Ok(CallFailed::ForGood) => {
+        self.log.borrow_mut().vetoed.insert(call);
+        match self.connector.fail_call(shard, seq, VETO_REASON, Span::secs(5)) {
+            Ok(_) => {
                 let mut log = self.log.borrow_mut();
                 let at = log.now;
                 log.failed_by_veto.push(FailedByVeto { shard, call, at });
@@ -180,7 +196,57 @@ impl Caller {
                 Ok(())
             }
             Err(error @ FailCallError::NoSuchCall) => Err(error.into()),
-            Ok(CallFailed::UnlessTried) | Err(_) => Ok(()),
+            Err(_) => Ok(()),
         }
+    }
+
+    /// Has a message ordered in a service's vote sequence, however many attempts that takes.
+    pub(super) fn say(&mut self, services: &[NodeId], message: &[u8]) -> Exit {
+        let sequences: Vec<_> = services.iter().copied().filter_map(votes::sequence_of).collect();
+        let tx = draw_id(&mut self.rng);
+        let mut refusal = None;
+        for _ in 0..20 {
+            match self.connect()?.send(tx, &sequences, message) {
+                Ok(_) => return Ok(()),
+                Err(error) => refusal = Some(error),
+            }
+            poll::pause(Span::millis(100))?;
+        }
+        Err(format!("a message to {sequences:?} is refused: {refusal:?}").into())
+    }
+
+    pub(super) fn declare_observer(&mut self) -> Exit {
+        let mut message = Vec::new();
+        Message::Observers(OBSERVER, OBSERVER).write(&mut message);
+        self.say(&[OBSERVER], &message)
+    }
+
+    /// Removes the cursors of a shard that is not coming back. A failure only leaves them there.
+    pub(super) fn retire(&self, shard: NodeId) -> Exit {
+        let Ok(mut registry) = self.connector.reader(Span::secs(5)).map(Registry::from) else { return Ok(()) };
+        for participant in [shard].into_iter().chain(votes::sequence_of(shard)) {
+            for state in registry.cursors_of(participant).unwrap_or_default() {
+                drop(registry.remove_cursor(state.cursor));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn results_in(joined: &[u8], transfer: &Transfer) -> Result<Vec<(NodeId, Outcome)>, Box<dyn Error>> {
+    let results = split_results(joined);
+    if results.len() != transfer.participants.len() {
+        return Err(format!("{} results of {} shards", results.len(), transfer.participants.len()).into());
+    }
+    Ok(results.iter().map(|(shard, result)| (*shard, Ok(String::from_utf8_lossy(result).into_owned()))).collect())
+}
+
+/// The reason as a store has it, if the error says that the call has failed.
+fn reason_of(error: CallError) -> Result<String, CallError> {
+    match error {
+        CallError::Outcome(OutcomeError::Failed(reason)) => Ok(reason),
+        CallError::Outcome(OutcomeError::Declined(text)) => Ok(format!("{DECLINED}{text}")),
+        CallError::Outcome(OutcomeError::Unavailable { shard, text }) => Ok(format!("{UNAVAILABLE}{shard}: {text}")),
+        other => Err(other),
     }
 }

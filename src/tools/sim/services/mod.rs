@@ -2,29 +2,25 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `plan`, `world` | what a schedule has; its phases |
-//! | `servers` | the options of the cluster, its faults, and its restore |
+//! | `plan`, `phases`, `world` | what a schedule has; what happens in it; whose turn it is |
+//! | `servers`, `failover` | the options of the cluster, its faults and its restore; a standby |
+//! | `upgrade` | what an earlier release has left behind |
 //! | `bank`, `database` | the service's function and its store |
 //! | `replicas`, `callers`, `readers` | the programs, and the operator |
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
-//! | `tests`, `scripts` | which rules random schedules need; the cases that are too rare for those |
-//! | `differing` | scripts in which replicas have other functions or arguments than their peers, or are late |
-//! | `behind` | scripts of replicas that stay behind a standby |
-//! | `windows`, `steps` | scripts of replicas that speculate; what all these scripts are made of |
+//! | `tests`, `scripts` | random schedules; a script for each rule, which fails without it |
 //!
 //! The crate's head lists the invariants I50 to I56.
 //! Once the faults end, every call must end, and every replica must catch up and withdraw its report.
-//! **Not here**: SQL, wrong declarations before shards are partners, expiry of results, and upgrades of servers.
+//! **Not here**: SQL, the programs of earlier releases, and upgrades of servers.
 mod bank;
-#[cfg(test)]
-mod behind;
 mod callers;
 mod check;
 mod coverage;
 mod database;
-#[cfg(test)]
-mod differing;
+mod failover;
 mod log;
+mod phases;
 mod plan;
 mod readers;
 mod replicas;
@@ -32,11 +28,8 @@ mod replicas;
 mod scripts;
 mod servers;
 #[cfg(test)]
-mod steps;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod windows;
+mod upgrade;
 mod world;
 
 pub use self::coverage::Coverage;

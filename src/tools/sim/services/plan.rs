@@ -5,24 +5,16 @@
 use ordain_types::NodeId;
 use ordain_wire::encryption::Encryption;
 
-/// How shards treat a call that names several of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Coupling {
-    Alone,
-    /// The payees wait for the payer's verdict.
-    Verdicts,
-    Together,
-}
+/// A participant that only listens.
+pub(super) const OBSERVER: NodeId = NodeId::new(20);
 
-/// Which replicas of shards that commit together have the option `speculate`.
+/// Which replicas have the option `speculate`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Speculation {
     None,
     All,
-    /// Each start draws the option, and whether the store can roll back a trial.
+    /// Each start draws the option.
     Mixed,
-    /// The last replica of each shard is at times of a release that cannot read windows. All others speculate.
-    BesideOlder,
 }
 
 /// What goes wrong at the replicas, apart from crashes and callers' mistakes.
@@ -31,8 +23,8 @@ pub(super) enum Trouble {
     None,
     /// The first replica of each shard raises where a healthy one would not. Of three, the second may too.
     Raises,
-    /// The same, and its only peer is of a release that does not vote.
-    RaisesBesideReleased,
+    /// The first replica of each shard declines calls to several shards that a healthy one would accept.
+    Declines,
     /// The first replica gives one wrong result.
     WrongResult,
     /// No database takes writes.
@@ -43,6 +35,10 @@ pub(super) enum Trouble {
     HastyOperator,
     /// The first replica of each shard starts, and then stays away until all callers have their answers.
     DeadPeer,
+    /// All replicas of the last shard die, and the others have `vote_timeout`. The shard returns in the end.
+    DeadShard,
+    /// The same, but the operator removes its cursors, and it never returns.
+    RetiredShard,
     /// Two processes run under one name.
     Namesake,
 }
@@ -57,119 +53,169 @@ pub(super) enum Retention {
     Few,
 }
 
+/// How the order loses its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disaster {
+    None,
+    /// The servers are restored from a backup.
+    Restore,
+    /// The restore also replays an archive, if possible up to a point between a vote and its decisions.
+    RestoreToPoint,
+    /// A standby takes over. The last replica of each shard stays behind it.
+    Failover,
+}
+
+/// What an earlier release has left behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Legacy {
+    None,
+    /// Stores that have applied different numbers of calls, without votes.
+    Stores,
+    /// The same, with votes of the first format on some of those calls.
+    StoresAndVotes,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     pub(super) shards: u32,
     pub(super) replicas: usize,
-    pub(super) coupling: Coupling,
     pub(super) speculation: Speculation,
     pub(super) trouble: Trouble,
     /// The number in a shard's sequence at which the trouble begins.
     pub(super) trouble_from: u64,
     pub(super) retention: Retention,
+    pub(super) disaster: Disaster,
+    pub(super) legacy: Legacy,
     /// Replicas crash, pause and come late.
     pub(super) has_crashes: bool,
+    /// Stores undo more than they must, end batches early, and lose them.
+    pub(super) has_awkward_stores: bool,
     /// Servers lose their power, journals fail, clocks are wrong, and the network loses, repeats and delays datagrams.
     pub(super) has_server_faults: bool,
     /// Even without server faults, a datagram is now and then very late, and holds up those behind it. On the fast
     /// clocks of users, that is an outage of up to several seconds.
     pub(super) has_stragglers: bool,
-    pub(super) has_restore: bool,
     pub(super) encryption: Encryption,
     pub(super) has_journals: bool,
     /// The servers have archives even if they retain all records.
     pub(super) always_archives: bool,
-    /// Some transfers have a memo that makes their data long.
+    /// Some transfers have long data, long verdicts or long results.
     pub(super) has_long_data: bool,
+    /// Each backlog has the least quota, so that votes and decisions must wait for room.
+    pub(super) has_small_backlogs: bool,
+    /// Some calls also name [`OBSERVER`].
+    pub(super) has_observer: bool,
+    /// The `together` of the first shard lacks the last.
+    pub(super) has_guard: bool,
+    pub(super) has_vote_timeout: bool,
+    /// `keep_results` is so short that results expire.
+    pub(super) expires_results: bool,
 }
 
 pub(super) fn pick<T: Copy>(rng: &mut fastrand::Rng, choices: &[T]) -> T {
     choices[rng.usize(..choices.len())]
 }
 
+pub(super) fn one_in(rng: &mut fastrand::Rng, count: u32) -> bool {
+    rng.u32(0..count) == 0
+}
+
 impl Plan {
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
-        let trouble = match rng.u32(0..25) {
-            0..6 => Trouble::None,
-            6..14 => Trouble::Raises,
-            14..17 => Trouble::HastyOperator,
-            17..19 => Trouble::Poison,
-            19..21 => Trouble::WrongResult,
-            21 => Trouble::Outage,
-            22 => Trouble::RaisesBesideReleased,
-            23 => Trouble::DeadPeer,
+        let trouble = match rng.u32(0..30) {
+            0..11 => Trouble::None,
+            11..15 => Trouble::Raises,
+            15..17 => Trouble::Declines,
+            17..20 => Trouble::HastyOperator,
+            20..22 => Trouble::Poison,
+            22..24 => Trouble::WrongResult,
+            24 => Trouble::Outage,
+            25 => Trouble::DeadPeer,
+            26..28 => Trouble::DeadShard,
+            28 => Trouble::RetiredShard,
             _ => Trouble::Namesake,
         };
+        // Idle replicas take most of the steps, so large clusters are rare.
+        let shards = if one_in(rng, 6) { rng.u32(5..=8) } else { pick(rng, &[2, 2, 3, 3, 4]) };
         let mut plan = Self {
-            shards: pick(rng, &[1, 2, 2, 3]),
-            replicas: pick(rng, &[1, 2, 2, 3]),
-            coupling: pick(rng, &[Coupling::Alone, Coupling::Together, Coupling::Together]),
-            speculation: Speculation::None,
+            shards,
+            replicas: if shards > 4 { pick(rng, &[1, 1, 1, 2, 2, 3]) } else { pick(rng, &[1, 1, 2, 2, 3]) },
+            speculation: pick(rng, &[Speculation::None, Speculation::Mixed, Speculation::All, Speculation::All]),
             trouble,
             trouble_from: rng.u64(1..6),
-            retention: pick(rng, &[Retention::All, Retention::Archives]),
-            has_crashes: rng.u32(0..3) > 0,
+            retention: pick(rng, &[Retention::All, Retention::All, Retention::Archives]),
+            disaster: Disaster::None,
+            legacy: Legacy::None,
+            has_crashes: !one_in(rng, 3),
+            has_awkward_stores: rng.bool(),
             has_server_faults: rng.bool(),
             has_stragglers: true,
-            has_restore: false,
-            encryption: Encryption::Off,
+            encryption: pick(rng, &[Encryption::Off, Encryption::Off, Encryption::On, Encryption::Required]),
             has_journals: true,
-            always_archives: false,
-            has_long_data: fastrand::Rng::with_seed(!rng.get_seed()).u32(0..4) == 0,
+            always_archives: one_in(rng, 4),
+            has_long_data: one_in(rng, 4),
+            has_small_backlogs: one_in(rng, 4),
+            has_observer: one_in(rng, 3),
+            has_guard: one_in(rng, 8),
+            has_vote_timeout: one_in(rng, 8),
+            expires_results: one_in(rng, 5),
         };
-        match trouble {
-            Trouble::None => {
-                // Here no replica needs an old copy of its database, or gives a verdict that is then overruled.
-                plan.retention = pick(rng, &[Retention::All, Retention::All, Retention::Archives, Retention::Few]);
-                plan.coupling = pick(rng, &[plan.coupling, Coupling::Verdicts]);
-            }
-            Trouble::RaisesBesideReleased | Trouble::Namesake => {
-                plan.shards = 1;
-                plan.replicas = 2;
-                plan.retention = Retention::All;
-                plan.has_crashes = false;
-                plan.has_server_faults = false;
-            }
-            Trouble::WrongResult => plan.replicas = plan.replicas.max(2),
-            Trouble::DeadPeer => {
-                plan.retention = pick(rng, &[plan.retention, Retention::Few]);
-                plan.replicas = 2;
-                plan.has_crashes = false;
-            }
-            _ => {}
-        }
-        if plan.shards == 1 {
-            plan.coupling = Coupling::Alone;
-        }
-        // R-LANDMARK promises less about records that are no longer retained.
-        plan.has_restore = plan.retention == Retention::All && !plan.is_calm() && rng.bool();
-        if plan.coupling == Coupling::Together {
-            plan.speculation = plan.draw_speculation(rng);
-        }
-        plan.encryption = pick(rng, &[Encryption::Off, Encryption::Off, Encryption::On, Encryption::Required]);
+        plan.adapt_to_trouble(rng);
+        plan.draw_history(rng);
         // A backup is a copy of a journal.
-        plan.has_journals = plan.has_restore || rng.u32(0..4) > 0;
-        plan.always_archives = plan.retention == Retention::All && rng.u32(0..3) == 0;
+        plan.has_journals = plan.disaster != Disaster::None || !one_in(rng, 4);
         plan
     }
 
-    fn draw_speculation(&self, rng: &mut fastrand::Rng) -> Speculation {
-        // An older replica must not be pushed past a mark with `trust_through`, which a wrong result calls for.
-        let allows_older = self.replicas > 1 && self.trouble != Trouble::WrongResult;
-        match rng.u32(0..8) {
-            0 | 1 => Speculation::None,
-            2 => Speculation::Mixed,
-            3 | 4 if allows_older => Speculation::BesideOlder,
-            _ => Speculation::All,
+    fn adapt_to_trouble(&mut self, rng: &mut fastrand::Rng) {
+        match self.trouble {
+            // Here no replica needs an old copy of its database.
+            Trouble::None if one_in(rng, 4) => self.retention = Retention::Few,
+            Trouble::Namesake => {
+                self.shards = 2;
+                self.replicas = 2;
+                self.retention = Retention::All;
+                self.has_crashes = false;
+                self.has_server_faults = false;
+            }
+            Trouble::WrongResult | Trouble::Declines => self.replicas = self.replicas.max(2),
+            Trouble::DeadPeer => {
+                self.retention = pick(rng, &[self.retention, Retention::Few]);
+                self.replicas = 2;
+                self.has_crashes = false;
+            }
+            _ => {}
+        }
+        if self.loses_shard() {
+            self.has_vote_timeout = true;
+        }
+        // A replica that is away would hold up the others, as soon as its backlog is full.
+        if self.loses_shard() || self.trouble == Trouble::DeadPeer {
+            self.has_small_backlogs = false;
+            self.has_long_data = false;
+        }
+    }
+
+    fn draw_history(&mut self, rng: &mut fastrand::Rng) {
+        if self.retention == Retention::Few {
+            self.always_archives = false;
+            return;
+        }
+        // R-LANDMARK promises less about records that are no longer retained.
+        if self.retention == Retention::All && !self.is_calm() && !self.loses_shard() && !one_in(rng, 3) {
+            self.disaster = pick(rng, &[Disaster::Restore, Disaster::RestoreToPoint, Disaster::Failover]);
+        }
+        if self.trouble != Trouble::Namesake && !self.loses_shard() && one_in(rng, 4) {
+            self.legacy = pick(rng, &[Legacy::Stores, Legacy::StoresAndVotes]);
+            // Neither may fail a call that another shard has applied under the earlier release.
+            self.has_guard = false;
+            self.has_vote_timeout = false;
         }
     }
 
     pub(super) fn has_archives(&self) -> bool {
-        self.always_archives || self.retention == Retention::Archives
-    }
-
-    pub(super) fn speculates(&self) -> bool {
-        self.speculation != Speculation::None
+        let is_replayed = matches!(self.disaster, Disaster::RestoreToPoint | Disaster::Failover);
+        self.always_archives || is_replayed || self.retention == Retention::Archives
     }
 
     /// Whether every healthy replica answers in time.
@@ -177,17 +223,25 @@ impl Plan {
         !self.has_crashes && !self.has_server_faults
     }
 
-    /// Whether a no may overtake the yes for a call that a replica has committed.
-    pub(super) fn allows_races(&self) -> bool {
-        self.trouble == Trouble::HastyOperator || (self.trouble == Trouble::Raises && !self.is_calm())
+    pub(super) const fn loses_shard(&self) -> bool {
+        matches!(self.trouble, Trouble::DeadShard | Trouble::RetiredShard)
     }
 
-    /// Whether replicas with empty databases find all calls, and come to the results of the votes.
+    /// Whether replicas with empty databases find all calls and decisions, and come to the decided results.
     pub(super) fn can_be_replayed(&self) -> bool {
         self.trouble == Trouble::None && self.retention != Retention::Few
     }
 
     pub(super) fn shard_ids(&self) -> Vec<NodeId> {
         (1..=self.shards).map(NodeId::new).collect()
+    }
+
+    pub(super) const fn last_shard(&self) -> NodeId {
+        NodeId::new(self.shards)
+    }
+
+    /// The `together` of a shard, if it has one.
+    pub(super) fn guard_of(&self, shard: NodeId) -> Option<Vec<NodeId>> {
+        (self.has_guard && shard.get() == 1).then(|| (1..self.shards).map(NodeId::new).collect())
     }
 }

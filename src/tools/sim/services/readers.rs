@@ -1,5 +1,5 @@
 //! The programs that make fresh reads from the replicas' databases.
-use ordain_client::{Bookmark, Commit, FreshError, FreshReader, Record, Store, StoreError, SubscriptionError};
+use ordain_client::{Bookmark, Commit, Failure, FreshError, FreshReader, Kept, Record, Store, StoreError, StoredId, SubscriptionError};
 use ordain_os::poll;
 use ordain_types::{NodeId, OrderNo, Span};
 
@@ -10,7 +10,8 @@ use super::log::{FreshRead, SharedLog};
 use super::plan::pick;
 
 /// How many reads one program tries.
-const READS: usize = 12;
+const READS: usize = 6;
+const MISUSE: &str = "a fresh read needs only the bookmark and the position among the decisions";
 
 #[derive(Clone)]
 pub(super) struct Database {
@@ -40,20 +41,40 @@ impl Store for ReadOnly<'_> {
         Ok(self.seen.votes.clone())
     }
 
+    fn find(&mut self, _: OrderNo) -> Result<Option<Record>, StoreError> {
+        Err(MISUSE.into())
+    }
+
+    fn find_ids(&mut self, _: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        Err(MISUSE.into())
+    }
+
     fn savepoint(&mut self) -> Result<(), StoreError> {
-        Err("a reader must not write".into())
+        Err(MISUSE.into())
+    }
+
+    fn check(&mut self) -> Result<(), Failure> {
+        Err(MISUSE.into())
+    }
+
+    fn keep(&mut self) -> Result<Kept, Failure> {
+        Err(MISUSE.into())
     }
 
     fn undo(&mut self) -> Result<(), StoreError> {
-        Err("a reader must not write".into())
+        Err(MISUSE.into())
+    }
+
+    fn roll_back(&mut self, _: usize) -> Result<usize, StoreError> {
+        Err(MISUSE.into())
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
+        Err(MISUSE.into())
     }
 
     fn commit(&mut self, _: &Commit<'_>) -> Result<(), StoreError> {
-        Err("a reader must not write".into())
-    }
-
-    fn find(&mut self, _: OrderNo) -> Result<Option<Record>, StoreError> {
-        Err("a reader needs no results".into())
+        Err(MISUSE.into())
     }
 }
 

@@ -16,7 +16,7 @@ use ordain_wire::data::cursor::CursorId;
 use super::disk::Disk;
 use super::plan::Plan;
 
-pub(super) const NAME: &str = "site-b";
+pub(crate) const NAME: &str = "site-b";
 /// The id of the cluster key.
 pub(super) const KEY: u64 = 7;
 const TIMEOUT: Span = Span::secs(1);

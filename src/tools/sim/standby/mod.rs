@@ -7,6 +7,7 @@
 //! | `disk`, `follower`, `restore` | the second site's disk, its follower, and a restore of its directory |
 //! | `users` | senders, an operator who changes cursors, and a reader at the second site |
 //! | `check`, `coverage` | whether the directory keeps its promises; whether a run has tried enough |
+//! | `site` | the same second site, for the schedules of services |
 //! | `tests` | a script for each rule, which fails without it |
 //!
 //! The crate's head lists the invariants I60 to I65.
@@ -19,13 +20,16 @@ mod follower;
 mod phases;
 mod plan;
 mod restore;
+mod site;
 #[cfg(test)]
 mod tests;
 mod users;
 mod world;
 
 pub use self::coverage::Coverage;
+pub(crate) use self::follower::NAME;
 use self::plan::Plan;
+pub(crate) use self::site::Site;
 use self::world::World;
 use crate::{AfterViolation, Faults, Findings, Schedule, Violation, runs, schedule_seed};
 

@@ -8,12 +8,13 @@
 use std::rc::Rc;
 
 use ordain_client::{ServeError, SubscriptionError};
+use ordain_wire::data::voting::Message;
 use ordain_wire::encryption::{Cipher, is_encrypted};
 
-use super::message::Message;
+use super::message_in;
 use crate::check::{Broken, hold};
 use crate::cluster::{Ordered, Step, identity};
-use crate::services::replicas::{ReplicaProcess, is_refusal_of_mark};
+use crate::services::replicas::ReplicaProcess;
 use crate::services::world::World;
 
 /// A replica's datagram, or its messages if it is encrypted.
@@ -33,29 +34,26 @@ impl World {
         replica.disk.borrow().rows.iter().any(|row| restore.is_lost(row.call))
     }
 
-    /// Judges what a replica has written in a step and how that has ended, and notes what it has sent.
+    /// Judges how a replica has used its store in a step and how that has ended, and notes what it has sent.
     pub(in crate::services) fn check_step(&self, index: usize, step: &Step<ServeError>) -> Result<(), Broken> {
-        let writes = std::mem::take(&mut self.log.borrow_mut().writes);
+        if let Some(what) = self.log.borrow_mut().misuse.take() {
+            return Err(Broken { rule: "I54", what });
+        }
         let Some(restore) = &self.restore else { return Ok(()) };
         let replica = &self.replicas[index];
         let cursor = replica.cursor;
-        for calls in writes {
-            let has_lost = calls.iter().any(|call| restore.is_lost(*call));
-            let has_new = calls.iter().any(|call| restore.is_new(*call));
-            hold!(!(has_lost && has_new), "I51", "{cursor} has a lost call, and applies one of the new history");
-        }
         if !self.has_lost_call(replica) {
             return Ok(());
         }
+        let has_new = replica.disk.borrow().rows.iter().any(|row| restore.is_new(row.call));
+        hold!(!has_new, "I51", "{cursor} has a lost call, and applies one of the new history");
         self.log.borrow_mut().sent_with_lost_call.extend(replica.process.sent.iter().map(in_clear));
         // An earlier process may still stop for something that it has met in the old history.
         if let Step::Returned(error) = step
             && replica.started_at >= restore.boots_at
         {
             let names_cut = matches!(error, ServeError::Subscription(SubscriptionError::BeyondCut { .. }));
-            // An older release refuses the store before it looks at the bookmark.
-            let is_too_old = replica.predates_windows && is_refusal_of_mark(error);
-            hold!(names_cut || is_too_old, "I51", "{cursor} has a lost call, but stops for another reason: {error}");
+            hold!(names_cut, "I51", "{cursor} has a lost call, but stops for another reason: {error}");
         }
         Ok(())
     }
@@ -66,13 +64,14 @@ impl World {
     pub(in crate::services) fn check_authors(&self, newly_ordered: &[Ordered]) -> Result<(), Broken> {
         let log = self.log.borrow();
         for ordered in newly_ordered {
-            let Some(Message { service, replica, kind, .. }) = Message::of(ordered) else { continue };
+            let Some((service, Message::Vote(vote))) = message_in(ordered) else { continue };
+            let replica = vote.replica;
             let id = ordered.tx.bytes();
             let mut pieces = log.sent_with_lost_call.iter().flat_map(|datagram| datagram.windows(id.len()));
             hold!(
                 !pieces.any(|piece| piece == id),
                 "I51",
-                "replica {replica} of shard {service} has a lost call, and votes in the new history: {kind}"
+                "replica {replica} of shard {service} has a lost call, and votes in the new history"
             );
         }
         Ok(())

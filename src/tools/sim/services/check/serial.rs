@@ -1,249 +1,253 @@
 //! The serial execution of one history of the order.
 //!
-//! **Why not from the votes.** A second tally could share a mistake with the first. So the serial execution takes only
-//! one thing from the replicas: whether a call has failed that a fault was allowed to fail.
+//! **Why not from the votes.** A second tally could share a mistake with the ledger's. So the serial execution takes
+//! only one thing from the decisions: whether a call has failed that a fault was allowed to fail.
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_types::{NodeId, TxId};
+use ordain_types::{NodeId, OrderNo, TxId};
+use ordain_wire::data::voting::FailureCause;
+use ordain_wire::data::votes;
 
-use super::message::Message;
+use super::decisions::Decisions;
+use crate::check::{Broken, hold};
 use crate::cluster::Ordered;
-use crate::services::bank::{Account, DECLINED, Kind, Outcome, Transfer};
+use crate::services::bank::{Account, DECLINED, Outcome, Transfer, Verdicts, is_declined};
+use crate::services::callers::{UNAVAILABLE, VETO_REASON};
 use crate::services::coverage::Tried;
 use crate::services::log::CallId;
-use crate::services::plan::Coupling;
-use crate::services::servers::Restore;
+use crate::services::plan::{OBSERVER, Trouble};
+use crate::services::replicas::{DECLINED_BY_MISTAKE, RAISED, WRONG};
 use crate::services::world::World;
 
-/// A call's result at a shard; `None` if it fails.
-pub(super) type Expected = Option<String>;
+/// What becomes of a call.
+#[derive(Debug)]
+pub(super) enum Fate {
+    /// With the result of each shard.
+    Success(BTreeMap<NodeId, String>),
+    Failure(Failure),
+    /// It has the id of this call, and no effect.
+    Repeat(CallId),
+    /// It depends on a decision that was never made. Only a history that a restore has ended has such calls.
+    Unknown,
+}
 
-#[derive(Default)]
+#[derive(Debug, Default)]
+pub(super) struct Failure {
+    /// The reasons that it may have, each with the shard whose function gives it.
+    pub(super) reasons: Vec<(NodeId, String)>,
+    /// The library words the reason, for a guard or for a shard that has gone on without the call.
+    pub(super) has_any_reason: bool,
+    /// A shard of this call may be called unavailable.
+    may_time_out: bool,
+}
+
+impl Failure {
+    fn allows(&self, reason: &str) -> bool {
+        let is_timeout = self.may_time_out && reason.starts_with(UNAVAILABLE);
+        self.has_any_reason || is_timeout || self.reasons.iter().any(|(_, allowed)| allowed == reason)
+    }
+
+    const fn is_possible(&self) -> bool {
+        self.may_time_out || !self.reasons.is_empty()
+    }
+}
+
 pub(super) struct Serial<'a> {
     pub(super) order: &'a [Ordered],
-    pub(super) accounts: BTreeMap<NodeId, Account>,
-    pub(super) results: BTreeMap<(NodeId, CallId), Expected>,
-    /// The reasons that a failed call may have. A call is missing here if a fault may have given it another.
-    reasons: BTreeMap<(NodeId, CallId), Vec<String>>,
-    /// The calls that a shard's own function declines.
-    pub(super) declines: BTreeSet<(NodeId, CallId)>,
+    pub(super) decisions: Decisions<'a>,
+    pub(super) fates: BTreeMap<CallId, Fate>,
+    /// Each shard's calls, with its account after each.
+    pub(super) steps: BTreeMap<NodeId, Vec<(CallId, Account)>>,
     first_calls: BTreeMap<TxId, CallId>,
-    /// The original of each call that repeats an id.
-    pub(super) originals: BTreeMap<CallId, CallId>,
-    /// The calls that several shards commit together.
-    pub(super) together: BTreeSet<CallId>,
-    /// The results that depend on a decision which a restore has lost. Only the history before it has any.
-    pub(super) unknown: BTreeSet<(NodeId, CallId)>,
+    /// The shards that have had a call of unknown fate.
+    unknown_shards: BTreeSet<NodeId>,
     pub(super) tried: Vec<Tried>,
 }
 
 impl Serial<'_> {
-    /// Whether a call fails at this shard, and no fault may have given it another reason.
-    pub(super) fn has_known_reasons(&self, shard: NodeId, call: CallId) -> bool {
-        self.reasons.contains_key(&(shard, call))
+    pub(super) fn steps_of(&self, shard: NodeId) -> &[(CallId, Account)] {
+        self.steps.get(&shard).map_or(&[], Vec::as_slice)
     }
 
-    /// I56: false only for a failure whose reason is not among those that are noted for the call at this shard.
-    pub(super) fn allows_reason(&self, shard: NodeId, call: CallId, outcome: &Outcome) -> bool {
-        match (outcome, self.reasons.get(&(shard, call))) {
-            (Err(reason), Some(reasons)) => reasons.contains(reason),
-            _ => true,
+    fn account_of(&self, shard: NodeId) -> Account {
+        self.steps_of(shard).last().map(|(_, account)| *account).unwrap_or_default()
+    }
+
+    /// The call whose outcome a caller of this one gets.
+    pub(super) fn original_of(&self, call: CallId) -> CallId {
+        if let Some(Fate::Repeat(original)) = self.fates.get(&call) { *original } else { call }
+    }
+
+    /// Whether a call that is no repeat may have this outcome. A wrong result's mark is judged apart.
+    pub(super) fn allows(&self, shard: NodeId, call: CallId, outcome: &Outcome) -> bool {
+        match (self.fates.get(&call), outcome) {
+            (Some(Fate::Success(results)), Ok(result)) => results[&shard] == result.trim_end_matches(WRONG),
+            (Some(Fate::Failure(failure)), Err(reason)) => failure.allows(reason),
+            (Some(Fate::Unknown), _) => true,
+            _ => false,
         }
     }
 }
 
-pub(super) fn transfer_of(ordered: &Ordered) -> Transfer {
-    Transfer::read(ordered.tx, ordered.participants.iter().copied(), &ordered.data)
+pub(in crate::services) fn calls_in(order: &[Ordered]) -> impl Iterator<Item = (CallId, Transfer)> {
+    order.iter().filter(|ordered| votes::service_of(ordered.participants[0]).is_none()).map(|ordered| {
+        ((ordered.order, ordered.ts), Transfer::read(ordered.tx, ordered.participants.iter().copied(), &ordered.data))
+    })
 }
 
-fn calls_in(order: &[Ordered]) -> impl Iterator<Item = (CallId, Transfer)> {
-    let calls = order.iter().filter(|ordered| Message::of(ordered).is_none());
-    calls.map(|ordered| ((ordered.order, ordered.ts), transfer_of(ordered)))
-}
-
-/// The calls on which a vote counts, by their shards and their numbers there.
-fn decided_in(order: &[Ordered], may_have_windows: bool) -> BTreeSet<(NodeId, u64)> {
-    let mut decided = BTreeSet::new();
-    for Message { service, kind, votes_on, is_to_other_shards, .. } in order.iter().filter_map(Message::of) {
-        if may_have_windows {
-            // A window may overrule a veto on a call to one shard.
-            if kind == 'V' && !is_to_other_shards {
-                continue;
-            }
-            // A replica votes in turn, which shows how far the round before has counted.
-            if kind != 'V' {
-                decided.extend((1..votes_on.start).map(|seq| (service, seq)));
-            }
+/// Runs a transfer at each of its shards, and returns their outcomes and accounts. A shard is left out if it needs the
+/// verdict of one that fails.
+fn run(serial: &Serial<'_>, transfer: &Transfer) -> BTreeMap<NodeId, (Outcome, Account)> {
+    let mut runs = BTreeMap::new();
+    let mut verdicts = BTreeMap::from([(OBSERVER, None)]);
+    for shard in transfer.shards() {
+        let read = transfer.informants_of(shard).iter().map(|giver| verdicts.get(giver).map(Option::<Vec<u8>>::as_deref));
+        let Some(read) = read.collect::<Option<Vec<_>>>() else { continue };
+        let mut account = serial.account_of(shard);
+        let outcome = account.transact(shard, transfer, &read);
+        if outcome.is_ok() {
+            verdicts.insert(shard, account.verdict(transfer));
         }
-        // The first vote on a call counts. A later one is void as a whole, even if it covers other calls too.
-        let is_void = votes_on.clone().any(|seq| decided.contains(&(service, seq)));
-        if !is_void {
-            decided.extend(votes_on.map(|seq| (service, seq)));
-        }
+        runs.insert(shard, (outcome, account));
     }
-    decided
+    runs
 }
 
 impl World {
-    pub(super) fn execute_all<'a>(&self, order: &'a [Ordered]) -> Serial<'a> {
-        let mut serial = Serial { order, ..Serial::default() };
-        for (call, transfer) in calls_in(order) {
-            self.execute(&mut serial, call, &transfer);
-        }
-        serial
-    }
-
-    /// Executes the history that a restore has ended.
-    pub(super) fn execute_old<'a>(&self, restore: &'a Restore) -> Serial<'a> {
-        Serial { unknown: self.unknown_results(restore), ..self.execute_all(&restore.old_order) }
-    }
-
-    /// The calls of the old history, each with a shard, whose results the serial execution cannot tell.
-    fn unknown_results(&self, restore: &Restore) -> BTreeSet<(NodeId, CallId)> {
-        // The databases show only what the new history has decided. If a fault was allowed to fail a call, and the vote
-        // on it is not before the cut, the old history may have decided otherwise.
-        let decided = decided_in(&restore.old_order[..restore.cut], self.plan.speculates());
-        // Votes name a call by its number in its shard's sequence, so the calls of each shard are counted.
-        let mut last_seqs = BTreeMap::new();
-        // The shards that have had such a call. A result depends on all earlier calls, so their later ones are unknown
-        // too.
-        let mut affected = BTreeSet::new();
-        let mut unknown = BTreeSet::new();
-        for (call, transfer) in calls_in(&restore.old_order) {
-            for &shard in &transfer.shards {
-                let seq = last_seqs.entry(shard).or_insert(0);
-                *seq += 1;
-                let may_fail = self.may_be_forced(shard, call) || self.is_vetoed_in_name_of(restore, shard, call);
-                // A call that is not sound fails in both histories.
-                let may_go_either_way = transfer.kind_at(shard) == Kind::Sound && may_fail;
-                if may_go_either_way && !decided.contains(&(shard, *seq)) {
-                    affected.insert(shard);
-                }
-            }
-            // An affected shard may decline in only one history, and so fail the call at the others.
-            if self.plan.coupling != Coupling::Alone && transfer.shards.iter().any(|shard| affected.contains(shard)) {
-                affected.extend(transfer.shards.iter().copied());
-            }
-            for &shard in transfer.shards.iter().filter(|shard| affected.contains(*shard)) {
-                unknown.insert((shard, call));
-            }
-        }
-        unknown
-    }
-
-    /// Whether the operator has tried to fail a call at any shard, and either history has a veto in this shard's name.
-    /// A veto at one shard is repeated for another that has never run.
-    fn is_vetoed_in_name_of(&self, restore: &Restore, shard: NodeId, call: CallId) -> bool {
-        let is_wanted = self.log.borrow().vetoed.iter().any(|(_, vetoed)| *vetoed == call);
-        let mut messages = restore.old_order.iter().chain(&self.cluster.order).filter_map(Message::of);
-        is_wanted && messages.any(|it| it.kind == 'V' && it.service == shard && it.call == Some(call.0))
-    }
-
-    /// Whether a fault was allowed to fail a call at a shard.
-    fn may_be_forced(&self, shard: NodeId, call: CallId) -> bool {
-        let log = self.log.borrow();
-        // A healthy peer that answers in time overrules a replica that raises.
-        let has_healthy_peer =
-            self.plan.replicas > 1 && self.plan.is_calm() && !log.raised_without_peer.contains(&(shard, call));
-        log.vetoed.contains(&(shard, call)) || (log.raised.contains(&(shard, call)) && !has_healthy_peer)
-    }
-
-    /// Whether a fault may have given its reason to a call that fails anyway.
-    pub(super) fn has_met_fault(&self, shard: NodeId, call: CallId) -> bool {
-        let log = self.log.borrow();
-        log.vetoed.contains(&(shard, call)) || log.raised.contains(&(shard, call))
-    }
-
-    /// Whether a fault was allowed to fail a call at a shard, and one of its databases shows that it has failed.
-    pub(super) fn is_forced(&self, shard: NodeId, call: CallId) -> bool {
-        let mut disks =
-            self.replicas.iter().filter(|replica| replica.shard == shard).map(|replica| replica.disk.borrow());
-        self.may_be_forced(shard, call)
-            && disks.any(|disk| disk.rows.iter().any(|row| row.call == call && row.outcome.is_err()))
-    }
-
-    /// Adds a call to the serial execution: tries it at each shard, and keeps the effects that the coupling allows.
-    fn execute(&self, serial: &mut Serial<'_>, call: CallId, transfer: &Transfer) {
-        let first = *serial.first_calls.entry(transfer.tx).or_insert(call);
-        // A repeated id has no effects. It gets its original's results, unless a fault has failed it.
-        if first != call {
-            serial.tried.push(Tried::Repeat);
-            serial.originals.insert(call, first);
-            let is_forced = transfer.shards.iter().any(|shard| self.is_forced(*shard, call));
-            for &shard in &transfer.shards {
-                let result = if is_forced { None } else { serial.results[&(shard, first)].clone() };
-                serial.results.insert((shard, call), result);
-            }
-            return;
-        }
-        let mut successes = BTreeMap::new();
-        let mut failures = BTreeMap::new();
-        for &shard in &transfer.shards {
-            let mut account = serial.accounts.get(&shard).copied().unwrap_or_default();
-            match account.transact(shard, transfer) {
-                Err(reason) => {
-                    serial.tried.push(Tried::Mistake);
-                    failures.insert(shard, reason);
-                }
-                Ok(_) if self.is_forced(shard, call) => serial.tried.push(Tried::ForcedFailure),
-                Ok(result) => {
-                    let informant = transfer.informant_of(shard).and_then(|informant| successes.get(&informant));
-                    if let Some(verdict) = informant.map(|(account, _): &(Account, String)| account.verdict()) {
-                        account.remember(&verdict);
-                    }
-                    successes.insert(shard, (account, result));
-                }
-            }
-        }
-        let fails_everywhere = match self.plan.coupling {
-            Coupling::Together if transfer.shards.len() > 1 => {
-                let has_failed = successes.len() < transfer.shards.len();
-                serial.tried.push(if has_failed { Tried::FailureTogether } else { Tried::SuccessTogether });
-                if transfer.has_verdicts && !has_failed {
-                    serial.tried.push(Tried::VerdictInVote);
-                }
-                serial.together.insert(call);
-                has_failed
-            }
-            Coupling::Verdicts if transfer.shards.len() > 1 => {
-                serial.tried.push(Tried::Verdict);
-                !successes.contains_key(&transfer.shards[0])
-            }
-            _ => false,
+    pub(super) fn execute_all<'a>(&self, order: &'a [Ordered]) -> Result<Serial<'a>, Broken> {
+        let mut serial = Serial {
+            order,
+            decisions: Decisions::read(order)?,
+            fates: BTreeMap::new(),
+            steps: BTreeMap::new(),
+            first_calls: BTreeMap::new(),
+            unknown_shards: BTreeSet::new(),
+            tried: Vec::new(),
         };
-        if self.plan.coupling == Coupling::Verdicts && fails_everywhere {
-            // The payees raise as they read the payer's failure.
-            failures.retain(|shard, _| *shard == transfer.shards[0]);
-        }
-        self.note_failures(serial, call, transfer, &failures);
-        for &shard in &transfer.shards {
-            let success = successes.remove(&shard).filter(|_| !fails_everywhere);
-            if let Some((account, _)) = success {
-                serial.accounts.insert(shard, account);
+        for (call, transfer) in calls_in(order) {
+            let runs = run(&serial, &transfer);
+            let original = *serial.first_calls.entry(transfer.tx).or_insert(call);
+            let fate = if original == call { self.fate_of(&serial, call, &transfer, &runs)? } else { Fate::Repeat(original) };
+            self.check_decisions(&serial, call.0, &transfer, &fate)?;
+            if matches!(fate, Fate::Unknown) {
+                serial.unknown_shards.extend(transfer.shards());
             }
-            serial.results.insert((shard, call), success.map(|(_, result)| result));
+            for shard in transfer.shards() {
+                let account = if matches!(fate, Fate::Success(_)) { runs[&shard].1 } else { serial.account_of(shard) };
+                serial.steps.entry(shard).or_default().push((call, account));
+            }
+            serial.tried.extend(tried_in(&transfer, &fate));
+            serial.fates.insert(call, fate);
         }
+        Ok(serial)
     }
 
-    /// Notes which shards decline a call, and which reasons each may give. After a fault any reason is allowed.
-    fn note_failures(
+    /// The reasons for which a fault may fail a call.
+    fn excuses(&self, call: CallId, transfer: &Transfer) -> Failure {
+        let log = self.log.borrow();
+        let mut failure = Failure::default();
+        for shard in transfer.shards() {
+            if log.vetoed.contains(&call) {
+                failure.reasons.push((shard, VETO_REASON.to_owned()));
+            }
+            if log.wronged.contains(&(shard, call)) {
+                let reason = if self.plan.trouble == Trouble::Declines { DECLINED_BY_MISTAKE } else { RAISED };
+                failure.reasons.push((shard, reason.to_owned()));
+            }
+        }
+        let names_lost_shard = self.plan.loses_shard() && transfer.participants.contains(&self.plan.last_shard());
+        // On the fast clocks of users, even a late datagram makes a shard look dead.
+        let may_look_dead = names_lost_shard || !self.plan.is_calm() || self.plan.has_stragglers;
+        failure.may_time_out = self.plan.has_vote_timeout && may_look_dead && transfer.shards().count() > 1;
+        failure
+    }
+
+    /// I50: a call fails if a function or a guard says so, and otherwise only for a fault that excuses it.
+    fn fate_of(
         &self,
-        serial: &mut Serial<'_>,
+        serial: &Serial<'_>,
         call: CallId,
         transfer: &Transfer,
-        failures: &BTreeMap<NodeId, String>,
-    ) {
-        let is_together = serial.together.contains(&call);
-        let has_met_fault = transfer.shards.iter().any(|shard| self.has_met_fault(*shard, call));
-        for (&shard, reason) in failures {
-            if reason.starts_with(DECLINED) {
-                serial.declines.insert((shard, call));
-                serial.tried.push(if is_together { Tried::DeclineTogether } else { Tried::DeclineAlone });
-            }
-            // Among shards that commit together, any of them may be the first to say no.
-            for &told in transfer.shards.iter().filter(|told| (is_together || **told == shard) && !has_met_fault) {
-                serial.reasons.entry((told, call)).or_default().push(reason.clone());
-            }
+        runs: &BTreeMap<NodeId, (Outcome, Account)>,
+    ) -> Result<Fate, Broken> {
+        let told: Vec<_> = transfer.shards().filter_map(|shard| serial.decisions.told.get(&(shard, call.0))).collect();
+        let causes: Vec<_> = told.iter().filter_map(|told| told.failure).collect();
+        let mut failure = self.excuses(call, transfer);
+        let is_open = told.is_empty() && failure.is_possible();
+        let own_reasons: Vec<_> =
+            runs.iter().filter_map(|(shard, (outcome, _))| Some((*shard, outcome.clone().err()?))).collect();
+        let is_stranger = |guard: Vec<NodeId>| transfer.shards().any(|shard| !guard.contains(&shard));
+        let meets_guard = transfer.shards().any(|shard| self.plan.guard_of(shard).is_some_and(is_stranger));
+        let is_good = own_reasons.is_empty() && !meets_guard;
+
+        if transfer.shards().any(|shard| serial.unknown_shards.contains(&shard)) || (is_good && is_open) {
+            return Ok(Fate::Unknown);
         }
+        if is_good && causes.is_empty() {
+            let results = runs.iter().filter_map(|(shard, (outcome, _))| Some((*shard, outcome.clone().ok()?)));
+            return Ok(Fate::Success(results.collect()));
+        }
+        let order = call.0;
+        hold!(!is_good || failure.is_possible(), "I50", "call {order} fails without a reason: {causes:?}");
+        failure.reasons.extend(own_reasons);
+        for cause in &causes {
+            let is_right = match cause {
+                FailureCause::Reason(reason) => failure.allows(reason),
+                FailureCause::Passed { .. } => true,
+                FailureCause::Stranger(_) => meets_guard,
+                FailureCause::TooManyVerdicts => false,
+            };
+            hold!(is_right, "I56", "call {order} fails for a wrong reason: {cause:?}, not {failure:?}");
+            // A healthy peer that answers in time overrules a replica that raises.
+            let has_healthy_peer = self.plan.replicas > 1 && self.plan.is_calm();
+            let is_needless = is_good && has_healthy_peer && *cause == FailureCause::Reason(RAISED);
+            hold!(!is_needless, "I50", "call {order} fails with `{RAISED}` despite a healthy replica");
+        }
+        failure.has_any_reason = causes.iter().any(|cause| !matches!(cause, FailureCause::Reason(_)));
+        Ok(Fate::Failure(failure))
     }
+
+    /// I51: each shard is told what the serial execution gives, so no call is split.
+    fn check_decisions(&self, serial: &Serial<'_>, order: OrderNo, transfer: &Transfer, fate: &Fate) -> Result<(), Broken> {
+        for shard in transfer.shards() {
+            let Some(told) = serial.decisions.told.get(&(shard, order)) else { continue };
+            if told.is_skipped {
+                let is_old = order <= self.log.borrow().upgraded_at;
+                hold!(is_old, "I51", "shard {shard} skips call {order}, which is from after the upgrade");
+                continue;
+            }
+            let must_fail = match fate {
+                Fate::Success(_) | Fate::Unknown => false,
+                // The decline of a call to one participant is a result.
+                Fate::Failure(failure) => {
+                    transfer.participants.len() > 1 || !failure.reasons.iter().any(|it| it.1.starts_with(DECLINED))
+                }
+                Fate::Repeat(_) => true,
+            };
+            hold!(!must_fail || told.failure.is_some(), "I51", "call {order} succeeds at shard {shard}, not {fate:?}");
+        }
+        Ok(())
+    }
+}
+
+/// What a call adds to the coverage.
+fn tried_in(transfer: &Transfer, fate: &Fate) -> Vec<Tried> {
+    let is_shared = transfer.shards().count() > 1;
+    let succeeds = matches!(fate, Fate::Success(_));
+    let reasons = if let Fate::Failure(failure) = fate { &failure.reasons[..] } else { &[] };
+    let is_decline = reasons.iter().any(|(_, reason)| is_declined(&Err(reason.clone())));
+    let has_verdicts = succeeds && is_shared && matches!(transfer.verdicts, Verdicts::Chain | Verdicts::All);
+    let cases = [
+        (Tried::SuccessAlone, succeeds && !is_shared),
+        (Tried::SuccessTogether, succeeds && is_shared),
+        (Tried::FailureTogether, matches!(fate, Fate::Failure(_)) && is_shared),
+        (Tried::Observer, succeeds && transfer.participants.contains(&OBSERVER)),
+        (Tried::Verdict, has_verdicts),
+        (Tried::LongVerdict, has_verdicts && transfer.output_len > 1_024),
+        (Tried::AbsentVerdict, succeeds && is_shared && transfer.verdicts == Verdicts::Absent),
+        (Tried::DeclineAlone, is_decline && !is_shared),
+        (Tried::DeclineTogether, is_decline && is_shared),
+        (Tried::Repeat, matches!(fate, Fate::Repeat(_))),
+    ];
+    cases.into_iter().filter_map(|(tried, holds)| holds.then_some(tried)).collect()
 }
