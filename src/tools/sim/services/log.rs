@@ -46,6 +46,7 @@ pub(super) struct FailedByVeto {
 }
 
 /// A caller has got an outcome.
+#[derive(Clone)]
 pub(super) struct Heard {
     pub(super) shard: NodeId,
     pub(super) call: CallId,

@@ -1,0 +1,192 @@
+//! Healthy replicas commit only what is decided, and each id once.
+use ordain_client::Call;
+use ordain_types::Fix;
+use ordain_wire::data::voting::{Answer, Message};
+
+use super::steps::{
+    Returned, await_answer, call, messages, order, order_new, pause, resume, rows, send, settle_a_call, start,
+    start_with, transfer, veto_last_call, wait_ms,
+};
+use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
+use crate::check::hold;
+use crate::services::bank::{Kind, Transfer, Verdicts, is_declined};
+use crate::services::callers::UNAVAILABLE;
+use crate::services::coverage::Tried;
+use crate::services::database::Connection;
+use crate::services::log::FreezePoint;
+use crate::services::plan::{OBSERVER, Plan, Retention, Trouble};
+use crate::services::replicas::{sound, transfer_of};
+use crate::services::world::World;
+
+#[test]
+fn a_replica_commits_no_call_before_its_decision() {
+    assert_needed(calm_plan(2, 1), Fix::CommitOnlyDecided, "before its decision", |world| {
+        start(world)?;
+        pause(world, 1);
+        order_new(world, Kind::Sound, &[SHARD, OTHER])?;
+        wait_ms(world, 100)?;
+        hold!((rows(world, 0) == 0), "I51", "a call is committed before its decision");
+        resume(world, 1);
+        world.finish()
+    });
+}
+
+#[test]
+fn a_call_that_another_shard_declines_is_undone() {
+    assert_needed(calm_plan(2, 1), Fix::UndoFailedCall, "commits other effects", |world| {
+        start(world)?;
+        pause(world, 1);
+        order_new(world, Kind::Unwanted, &[SHARD, OTHER])?;
+        wait_ms(world, 10)?;
+        resume(world, 1);
+        world.finish()
+    });
+}
+
+#[test]
+fn decided_calls_do_not_wait_for_a_shard_that_a_later_call_names() {
+    assert_passes(calm_plan(2, 1), |world| {
+        start(world)?;
+        pause(world, 0);
+        pause(world, 1);
+        send(world, 2, &[SHARD])?;
+        send(world, 6, &[SHARD, OTHER])?;
+        resume(world, 0);
+        world.run_until("the commit", |world| rows(world, 0) == 2)?;
+        resume(world, 1);
+        world.finish()
+    });
+}
+
+/// It raises at any call that rests on one which is going to be declined.
+fn raises_after_unwanted(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    if transfer_of(call).kind == Kind::Sound && !database.batch.is_empty() {
+        return Err("a false state".into());
+    }
+    sound(database, call)
+}
+
+#[test]
+fn an_exception_on_a_false_state_fails_no_call() {
+    assert_passes(calm_plan(2, 1), |world| {
+        start_with(world, &[raises_after_unwanted, sound])?;
+        pause(world, 0);
+        pause(world, 1);
+        for _ in 0..3 {
+            order_new(world, Kind::Unwanted, &[SHARD, OTHER])?;
+            order_new(world, Kind::Sound, &[SHARD, OTHER])?;
+        }
+        resume(world, 0);
+        wait_ms(world, 10)?;
+        resume(world, 1);
+        world.finish()
+    });
+}
+
+#[test]
+fn the_longest_verdicts_pass_through_eight_shards() {
+    assert_passes(calm_plan(8, 1), |world| {
+        start(world)?;
+        let all = transfer(world, Kind::Sound, &world.plan.shard_ids());
+        order(world, Transfer { verdicts: Verdicts::Chain, output_len: 8_192, ..all })?;
+        assert_eq!(await_answer(world)?.unwrap().len(), 8_192);
+        world.finish()
+    });
+}
+
+fn reads_the_other_shard(_: &mut Connection, call: &mut Call<'_>) -> Returned {
+    call.give_verdict(b"mine")?;
+    Ok(call.verdict_of(if call.participant == SHARD { OTHER } else { SHARD })?.to_vec())
+}
+
+#[test]
+fn a_call_fails_if_a_shard_reads_the_verdict_of_a_later_one() {
+    assert_needed(calm_plan(2, 1), Fix::ReadEarlierVerdicts, "wait for each other", |world| {
+        start_with(world, &[reads_the_other_shard, reads_the_other_shard])?;
+        order_new(world, Kind::Sound, &[SHARD, OTHER])?;
+        wait_ms(world, 100)?;
+        hold!(world.have_calls_ended(), "R-VERDICT", "the shards wait for each other");
+        assert!(await_answer(world)?.unwrap_err().contains("listed before it"));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_id_that_the_servers_have_forgotten_takes_effect_once() {
+    for expires_results in [false, true] {
+        let plan = Plan { retention: Retention::Few, has_observer: true, expires_results, ..calm_plan(2, 1) };
+        assert_needed(plan, Fix::ApplyIdOnce, "not Repeat", |world| {
+            start(world)?;
+            let first = transfer(world, Kind::Sound, &[SHARD, OBSERVER, OTHER]);
+            order(world, first.clone())?;
+            let answer = await_answer(world)?;
+            send(world, 100, &[SHARD])?;
+            wait_ms(world, 70)?;
+            settle_a_call(world, &[SHARD])?;
+            order(world, first)?;
+            let again = await_answer(world)?;
+            world.finish()?;
+            assert_eq!(world.log.borrow().coverage.has(Tried::Expired), expires_results);
+            assert!(expires_results || again == answer);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_guard_declines_a_call_that_names_a_stranger_but_none_that_names_an_observer() {
+    assert_passes(Plan { has_guard: true, has_observer: true, ..calm_plan(2, 1) }, |world| {
+        start(world)?;
+        assert!(is_declined(&call(world, Kind::Sound, &[SHARD, OTHER])?));
+        assert!(call(world, Kind::Sound, &[SHARD, OBSERVER])?.is_ok());
+        world.finish()
+    });
+}
+
+#[test]
+fn a_dead_shard_fails_only_the_calls_that_name_it_and_catches_up_with_few_votes() {
+    assert_passes(Plan { trouble: Trouble::DeadShard, has_vote_timeout: true, ..calm_plan(2, 1) }, |world| {
+        start(world)?;
+        world.replicas[1].process.kill();
+        assert!(call(world, Kind::Sound, &[SHARD, OTHER])?.unwrap_err().starts_with(UNAVAILABLE));
+        send(world, 30, &[OTHER, SHARD])?;
+        assert!(call(world, Kind::Sound, &[SHARD])?.is_ok());
+
+        let has_yes = |message: &Message<'_>| match message {
+            Message::Vote(vote) => { vote.entries }.any(|entry| matches!(entry.answer, Answer::Yes { .. })),
+            _ => false,
+        };
+        let before = messages(world, has_yes);
+        resume(world, 1);
+        world.run_until("the shard to catch up", World::have_calls_ended)?;
+        assert!(messages(world, has_yes) <= before + 2, "it runs calls that the other shard has passed");
+        world.finish()
+    });
+}
+
+#[test]
+fn a_veto_at_one_shard_fails_the_call_at_all() {
+    assert_passes(calm_plan(2, 1), |world| {
+        start(world)?;
+        world.replicas[1].process.kill();
+        order_new(world, Kind::Poison, &[SHARD, OTHER])?;
+        veto_last_call(world, OTHER)?;
+        assert!(await_answer(world)?.is_err());
+        world.finish()?;
+        assert!(!world.log.borrow().coverage.has(Tried::Crash));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_function_that_is_always_slow_makes_progress() {
+    for replicas in [1, 2] {
+        assert_passes(calm_plan(2, replicas), |world| {
+            start(world)?;
+            world.log.borrow_mut().freezes_in = Some(FreezePoint::Function);
+            order_new(world, Kind::Sound, &[SHARD, OTHER])?;
+            order_new(world, Kind::Sound, &[SHARD])?;
+            world.finish()
+        });
+    }
+}

@@ -1,0 +1,178 @@
+//! Replicas whose functions or stores differ from those of their peers stop, or report it.
+use ordain_client::{Call, Failure, Registry};
+use ordain_os::poll;
+use ordain_types::{Fix, OrderNo, Span};
+use ordain_wire::data::voting::Message;
+use ordain_wire::data::votes;
+
+use super::steps::{
+    Returned, await_answer, call, expect_stop, has_stopped, has_warned, messages, order_new, pause, raises, resume,
+    rows, send, start, start_with, wait_ms,
+};
+use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
+use crate::check::{Broken, hold};
+use crate::services::bank::Kind;
+use crate::services::database::Connection;
+use crate::services::plan::{Plan, Retention, Trouble};
+use crate::services::replicas::{Function, RAISED, sound};
+use crate::services::world::World;
+
+/// The words with which a replica stops if its checksum differs.
+const DIFFERS: &str = "differs";
+
+fn has_other_result(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    sound(database, call).map(|_| b"another result".to_vec())
+}
+
+/// Decides a call while one replica is paused, and expects that one to stop.
+fn expect_late_stop(world: &mut World, functions: &[Function], late: usize, words: &str) -> Result<(), Broken> {
+    start_with(world, functions)?;
+    pause(world, late);
+    assert!(call(world, Kind::Sound, &world.plan.shard_ids())?.is_ok());
+    expect_stop(world, late, words)?;
+    assert_eq!(rows(world, late), 0);
+    Ok(())
+}
+
+#[test]
+fn a_replica_with_another_result_stops_before_it_commits() {
+    assert_needed(calm_plan(1, 2), Fix::CompareDigests, "goes on", |world| {
+        expect_late_stop(world, &[sound, has_other_result], 1, DIFFERS)
+    });
+}
+
+#[test]
+fn a_replica_whose_function_fails_despite_a_success_stops_with_that_reason() {
+    assert_needed(calm_plan(1, 2), Fix::StopDespiteYes, "another reason", |world| {
+        expect_late_stop(world, &[sound, raises], 1, RAISED)
+    });
+}
+
+fn gives<const VERDICT: u8>(_: &mut Connection, call: &mut Call<'_>) -> Returned {
+    call.give_verdict(&[VERDICT]).map(|()| Vec::new())
+}
+
+fn reads(_: &mut Connection, call: &mut Call<'_>) -> Returned {
+    call.verdict_of(SHARD).map(|_| Vec::new())
+}
+
+#[test]
+fn a_replica_with_another_verdict_stops_before_it_commits() {
+    assert_needed(calm_plan(2, 2), Fix::CompareVerdicts, "goes on", |world| {
+        expect_late_stop(world, &[gives::<1>, gives::<2>, reads, reads], 1, DIFFERS)
+    });
+}
+
+#[test]
+fn a_replica_that_reads_other_verdicts_stops_before_it_commits() {
+    assert_needed(calm_plan(2, 2), Fix::CompareVerdictsRead, "goes on", |world| {
+        let ignores: Function = |_, _| Ok(Vec::new());
+        expect_late_stop(world, &[gives::<1>, gives::<1>, reads, ignores], 3, DIFFERS)
+    });
+}
+
+#[test]
+fn a_trusted_replica_goes_on_with_the_decided_checksum() {
+    assert_passes(calm_plan(1, 2), |world| {
+        expect_late_stop(world, &[has_other_result, sound], 1, DIFFERS)?;
+        world.replicas[0].process.kill();
+        world.replicas[1].trust_through = OrderNo::new(world.cluster.order.len() as u64);
+        resume(world, 1);
+        assert!(call(world, Kind::Sound, &[SHARD])?.is_ok());
+        assert!(has_warned(world, 1, "trust_through"));
+        Ok(())
+    });
+}
+
+fn is_slow_and_wrong(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    poll::pause(Span::millis(150)).map_err(|error| Failure::Store(error.into()))?;
+    has_other_result(database, call)
+}
+
+/// After a start, a replica's batches are small. So it commits the first calls of a long vote before it can compare.
+#[test]
+fn a_late_replica_answers_nothing_that_it_has_yet_to_compare() {
+    assert_needed(calm_plan(1, 2), Fix::AnswerAfterComparison, "is answered", |world| {
+        start_with(world, &[sound, is_slow_and_wrong])?;
+        world.replicas[1].process.kill();
+        pause(world, 0);
+        let first = send(world, 20, &[SHARD])?.remove(0);
+        wait_ms(world, 10)?;
+        resume(world, 0);
+        world.run_until("the decision", |world| rows(world, 0) == 20)?;
+        world.replicas[0].process.kill();
+
+        let caller = world.caller("shop");
+        world.add_program(move || caller.call_at_once(&[first]));
+        let stopped = expect_stop(world, 1, DIFFERS);
+        assert!(rows(world, 1) > 0);
+        hold!(world.log.borrow().heard.is_empty(), "I52", "a call is answered with a result that was not compared");
+        stopped
+    });
+}
+
+#[test]
+fn a_replica_that_a_peers_decline_overrules_reports_it_and_goes_on() {
+    assert_needed(calm_plan(2, 2), Fix::CheckPeersDecline, "unnoticed", |world| {
+        let declines: Function = |_, _| Err(Failure::Declined("by mistake".to_owned()));
+        start_with(world, &[declines, sound, sound, sound])?;
+        pause(world, 1);
+        assert!(call(world, Kind::Sound, &[SHARD, OTHER])?.is_err());
+        resume(world, 1);
+        wait_ms(world, 100)?;
+        let reports = messages(world, |message| matches!(message, Message::Overruled { replica: "b", by: "a" }));
+        hold!(reports == 1 && has_warned(world, 1, "declined it first"), "R-DECLINE", "the decline goes unnoticed");
+        assert!(rows(world, 1) == 1 && !has_stopped(world, 1));
+        Ok(())
+    });
+}
+
+#[test]
+fn the_later_of_two_processes_under_one_name_stops() {
+    assert_needed(Plan { trouble: Trouble::Namesake, ..calm_plan(1, 2) }, Fix::FindNamesake, "one name", |world| {
+        start(world)?;
+        world.finish()
+    });
+}
+
+/// Has the second replica miss a failure, and then so many transactions that the servers no longer retain it.
+fn miss_a_failure(world: &mut World) -> Result<(), Broken> {
+    order_new(world, Kind::Unwanted, &[SHARD, OTHER])?;
+    assert!(await_answer(world)?.is_err());
+    send(world, 100, &[SHARD])?;
+    world.run_until("the peer", |world| rows(world, 0) == 101)?;
+    wait_ms(world, 150)
+}
+
+#[test]
+fn a_replica_that_has_missed_a_decision_stops() {
+    let plan = Plan { retention: Retention::Few, ..calm_plan(2, 2) };
+    assert_needed(plan, Fix::RequireAllDecisions, "the replica", |world| {
+        start_with(world, &[sound, sound, sound, sound])?;
+        world.replicas[1].process.kill();
+        let cursor = votes::vote_cursor(world.replicas[1].cursor).unwrap();
+        let connector = world.cluster.connector("responder");
+        world.run_program("the removal", move || {
+            Registry::from(connector.reader(Span::secs(60))?).remove_cursor(cursor)?;
+            Ok(())
+        })?;
+        miss_a_failure(world)?;
+        expect_stop(world, 1, "no longer")?;
+        hold!((rows(world, 1) == 0), "I50", "the replica has applied a call that has failed");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_servers_keep_the_decisions_for_a_replica_that_is_away() {
+    assert_passes(Plan { retention: Retention::Few, ..calm_plan(2, 2) }, |world| {
+        start(world)?;
+        world.replicas[1].process.kill();
+        miss_a_failure(world)?;
+        // It reads all decisions before it has followed them, and needs them again after a crash.
+        resume(world, 1);
+        world.run_until("the first commits", |world| rows(world, 1) > 20)?;
+        world.replicas[1].process.kill();
+        world.finish()
+    });
+}

@@ -1,0 +1,72 @@
+//! Stores of an earlier release go on, wherever they have stopped.
+use ordain_types::{Fix, NodeId, OrderNo};
+
+use super::steps::{expect_stop, resume, rows, settle_a_call, transfer, veto_last_call};
+use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
+use crate::check::Broken;
+use crate::services::bank::Kind;
+use crate::services::coverage::Tried;
+use crate::services::world::World;
+
+/// Orders calls of these kinds, of which the first `voted` get votes. Each store then applies so many.
+fn leave_behind(
+    world: &mut World,
+    participants: &[NodeId],
+    kinds: &[Kind],
+    voted: usize,
+    applied: &[usize],
+) -> Result<(), Broken> {
+    world.await_servers()?;
+    let transfers: Vec<_> = kinds.iter().map(|kind| transfer(world, *kind, participants)).collect();
+    world.order_old_calls(&transfers, voted)?;
+    world.apply_old_calls(applied, voted > 0)
+}
+
+#[test]
+fn a_shard_that_has_applied_a_call_before_the_upgrade_is_left_out_of_its_vote() {
+    assert_passes(calm_plan(2, 1), |world| {
+        leave_behind(world, &[SHARD, OTHER], &[Kind::Sound; 4], 0, &[3, 1])?;
+        world.start_replicas()?;
+        settle_a_call(world, &[SHARD, OTHER])?;
+        world.finish()?;
+        assert!(world.log.borrow().coverage.has(Tried::Skip));
+        world.empty_all_databases();
+        world.finish()
+    });
+}
+
+#[test]
+fn a_store_that_is_ahead_adopts_the_checksum_of_the_votes_that_its_peer_has_sent() {
+    assert_passes(calm_plan(1, 2), |world| {
+        leave_behind(world, &[SHARD], &[Kind::Sound, Kind::Unwanted, Kind::Sound, Kind::Sound], 0, &[1, 3])?;
+        resume(world, 0);
+        world.run_until("the first replica", |world| rows(world, 0) == 4)?;
+        world.finish()
+    });
+}
+
+#[test]
+fn a_store_that_is_behind_follows_the_votes_of_the_first_format() {
+    assert_passes(calm_plan(2, 2), |world| {
+        let kinds = [Kind::Sound, Kind::Unwanted, Kind::Sound, Kind::ClosedAccount, Kind::Sound];
+        leave_behind(world, &[SHARD, OTHER], &kinds, 4, &[4, 0, 1, 2])?;
+        world.start_replicas()?;
+        world.finish()?;
+        world.empty_all_databases();
+        world.finish()
+    });
+}
+
+#[test]
+fn a_store_that_has_applied_a_call_which_fails_after_the_upgrade_stops() {
+    assert_needed(calm_plan(2, 2), Fix::StopAfterFailedCall, "goes on", |world| {
+        leave_behind(world, &[SHARD, OTHER], &[Kind::Sound], 0, &[0, 1, 0, 0])?;
+        // The operator does not know of the second store.
+        world.log.borrow_mut().upgraded_at = OrderNo::default();
+        resume(world, 0);
+        world.run_until("the first replica", |world| world.has_said_hello(world.replicas[0].cursor))?;
+        veto_last_call(world, SHARD)?;
+        world.replicas[1].stays_stopped = true;
+        expect_stop(world, 1, "applied")
+    });
+}
