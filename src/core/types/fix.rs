@@ -45,8 +45,6 @@ pub enum Fix {
     FollowStandbyBack,
     /// It forgets the cursor's position when the history may have changed.
     ForgetStandbyOfParent,
-    /// A replica whose votes a standby withholds for long votes before it commits, as after an outage.
-    CountHoldAsOutage,
     /// A new reference drops the rate that it had estimated as a follower.
     ResetRate,
     /// A late retry is compared with all of the archived data, however long that is.
@@ -133,8 +131,6 @@ pub enum Fix {
     AskPeersBeforeHole,
     /// A subscription asks again for the pages that it has missed before a hole.
     NoticeMissedPages,
-    /// A service's replica gives a result only when it is durable.
-    AnswerAfterCommit,
     /// R-SERVE: a replica answers a call only once its checksum has equalled a decision's.
     AnswerAfterComparison,
     /// R-SERVE: a replica commits only decided calls.
@@ -145,101 +141,37 @@ pub enum Fix {
     CompareVerdictsRead,
     /// R-KEEP-VOTES: a replica stops if it has missed a decision that it needs.
     RequireAllDecisions,
-    /// A vote is void if its service has voted on one of its calls.
-    FirstVoteCounts,
-    /// A replica votes only when its earlier calls are decided.
-    VoteInTurn,
-    /// A replica reads the votes before it applies a call.
-    ReadVotesFirst,
     /// A replica stops if its function fails for a call that has succeeded.
     StopDespiteYes,
-    /// A replica stops if it has applied a call that has failed.
+    /// A store of an earlier release is refused if it has applied a call that has failed.
     StopAfterFailedCall,
-    /// A replica stops if its results are not those of the vote.
+    /// Only a store of an earlier release may be ahead of the decisions, and have the ledger skip calls.
+    SkipOnlyOldCalls,
+    /// A replica stops if its checksum is not the decision's.
     CompareDigests,
     /// A replica stops if an earlier process still votes under its name.
     FindNamesake,
-    /// A replica votes for the calls that it has committed at once.
-    VoteAfterCommit,
     /// A replica whose function fails waits for its peers before it votes no.
     DoubtFirst,
-    /// A replica that has read a doubt votes before it commits.
-    HeedDoubt,
-    /// A replica that doubts asks for the result, since a peer may not vote.
+    /// A replica that doubts waits until its peers have doubted too, or their time is up.
     AskPeers,
     /// It does wait for a peer that had doubted that call.
     AwaitDoubters,
     /// Its peers' time does not run while they may be waiting for an earlier shard's verdict.
     AwaitEarlierShards,
-    /// A replica stores that all replicas store ids, and then takes no cursor for an older replica's.
-    RecordStoredIds,
-    /// A replica stops if its `together` lacks a shard with which its service has committed a call.
-    KeepPartners,
-    /// `trust_through` also covers calls to several shards.
-    TrustAcrossShards,
-    /// A replica stores its `trust_through`.
-    StoreTrust,
-    /// A replica that has declined a call can follow a no.
-    FollowNoAfterDecline,
-    /// Only the verdict in a shard's first vote is read.
-    FirstVerdictCounts,
     /// A digest covers the verdict.
     CompareVerdicts,
-    /// Among shards that commit together, only the verdicts of earlier ones can be read.
+    /// Only the verdicts of earlier shards can be read.
     ReadEarlierVerdicts,
-    /// The verdicts in votes do not change the stored hash of a request.
-    KeepVerdictsOutOfIds,
-    /// A window has only calls that name the same shards.
-    KeepWindowToShards,
-    /// A window is void if its shard has voted on its first call.
-    VoidLaterWindow,
-    /// A round ends after a call whose outcome a shard has assumed wrongly.
-    CheckAssumptions,
-    /// A round ends before a call for which a shard has assumed another verdict.
-    CheckAssumedVerdicts,
-    /// A round ends before a call that the operator has failed.
-    EndRoundAtVeto,
-    /// A round does not begin at a call for which a shard was given up.
-    EndRoundAtWitness,
-    /// A round's vote replaces a veto on a call to one shard.
-    ReplaceLocalVeto,
-    /// A trial is committed only if it agrees with the votes.
-    CompareTrial,
-    /// A trial is committed only if it has assumed the verdicts that count.
-    CompareTrialVerdicts,
-    /// A trial ends before a call that repeats an id.
-    EndTrialAtRepeat,
-    /// A trial ends before a call at which the function fails.
-    EndTrialAtFailure,
-    /// A replica whose store keeps no position among the votes stops before a round.
-    RequireStoredVotes,
-    /// A replica sends windows only to shards whose marked yes it has committed.
-    AwaitMarks,
-    /// A store that has committed a marked call is closed to older releases.
-    StoreMark,
-    /// After a marked call, the resume points of older releases are not used.
-    DistrustOlderCheckpoints,
-    /// A restart amid a round reads the votes from before that round.
-    ResumeBeforeRound,
-    /// A reader takes only the first entries of a round whose beginning it may have missed.
-    SkipUnreadRound,
-    /// The operator's commands read the whole round that covers their call.
-    ObserveWholeRound,
-    /// The operator is told if a window may still overrule a veto.
-    ReportProvisionalVeto,
     /// A replica reports it if a peer has declined a call that succeeds here.
     ReportOverruled,
     /// A replica runs a call that a peer has declined, to see whether it agrees.
     CheckPeersDecline,
-    /// A replica votes before it commits while a peer may not be waiting for it.
-    VoteFirstWhenLate,
     /// A replica doubts only if its store can write.
     TestWrite,
-    /// Shards that commit together wait for each other's votes.
-    CommitTogether,
-    /// A replica's second cursor keeps the votes that it or a peer may need.
+    /// A replica's second cursor keeps the decisions that it or a peer may need.
     KeepVotes,
-    /// A replica stores the last vote on which its commits rest.
+    /// A replica stores the last decision on which its commits rest.
     StoreVotePosition,
     /// A replica does not apply a repeated id.
     ApplyIdOnce,
@@ -251,12 +183,10 @@ pub enum Fix {
     MatchFreshReply,
     /// A fresh read has the servers confirm the store's bookmark.
     ConfirmBookmark,
-    /// A fresh read refuses a store that rests on a vote which a restore has lost.
+    /// A fresh read refuses a store that rests on a decision which a restore has lost.
     ConfirmVotes,
     /// A replica adds its cursor again if a restore has lost it.
     AddLostCursor,
-    /// A start compares the store with the votes since its last commit, wherever the replica's cursor is.
-    CompareCopiedStore,
     /// A replica stops if its store has a call that a restore has lost.
     StopBeyondCut,
     /// A replica takes questions only from servers of the instance that its start has verified.

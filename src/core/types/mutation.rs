@@ -6,10 +6,10 @@ use core::marker::PhantomData;
 /// Other builds than those of the tests compile it to nothing.
 ///
 /// ```text
-/// mutate!(AnswerAfterCommit => return Ok(()));               a `Fix`, which a test undoes for its whole thread
+/// mutate!(CommitOnlyDecided => return Ok(()));               a `Fix`, which a test undoes for its whole thread
 /// mutate!(IgnoreQuota in self.mutation => return true);      a `RemovedRule`, which it removes in one server
 /// mutate!(OmittedTerm::NoDrift in mutation => return 0);     a mutation of another list
-/// mutate!(FirstVoteCounts => let is_void = false);           replaces a variable, which need not be `mut`
+/// mutate!(CompareDigests => let differs = false);            replaces a variable, which need not be `mut`
 /// mutate!(RefuseHoles if is_gap => return Outcome::Done);    only under a condition
 /// ```
 #[macro_export]

@@ -60,6 +60,7 @@ impl Driver {
     pub(super) fn open(mut settings: Settings, bookmark: Bookmark) -> Result<Self, ServeError> {
         // A replica's store tells it of a second process, and the replica reopens its subscriptions as it goes.
         settings.connector.shares_cursors = true;
+        mutate!(StopBeyondCut => let bookmark = Position::new(Instance::NONE, bookmark.position().seq).into());
         let calls = settings.connector.subscribe_at(settings.cursor, bookmark)?;
         let answers = Answers::new(settings.connector.outcomes(Some(settings.options.service))?);
         // From here on the bookmark says which instance is expected, and follows a restore.

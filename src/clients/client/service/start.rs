@@ -3,7 +3,7 @@ use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
 use ordain_service::{Program, Store, VotePosition};
-use ordain_types::{Instance, LocalTime, Span};
+use ordain_types::{Instance, LocalTime, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
@@ -131,6 +131,7 @@ impl Start {
     /// The next step checks the *basis*, the last decision that a commit rests on. A store without one joins at once.
     fn after_bookmark(&mut self, settings: &Settings, store: &mut dyn Store) -> Result<Next, ServeError> {
         self.basis = VotePosition::basis_in(&store.votes()?)?;
+        mutate!(StopBeyondCut => self.basis = Bookmark::START);
         if self.basis == Bookmark::START {
             return Ok(Next::Now(Step::Join(AT_ONCE)));
         }

@@ -280,6 +280,7 @@ impl ServiceReplica {
 
     /// The store is ahead of the ledger. That is right only if an earlier release has applied those calls.
     fn check_may_skip(&self) -> Result<(), Stop> {
+        mutate!(SkipOnlyOldCalls => return Ok(()));
         if self.position.checksum.is_none() && self.bookmark.landmark.order > OrderNo::default() {
             return Ok(());
         }

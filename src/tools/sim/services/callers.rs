@@ -6,8 +6,8 @@ use ordain_client::{
 };
 use ordain_os::poll;
 use ordain_types::{DATA_MAX, NodeId, ParticipantSeq, Span, TxId};
-use ordain_wire::data::voting::{Message, VERDICT_MAX};
 use ordain_wire::data::votes;
+use ordain_wire::data::voting::{Message, VERDICT_MAX};
 
 use super::bank::{DECLINED, Kind, Outcome, Transfer, Verdicts};
 use super::coverage::Tried;
@@ -188,7 +188,7 @@ impl Caller {
     pub(super) fn fail(&self, shard: NodeId, seq: ParticipantSeq, call: CallId) -> Exit {
         self.log.borrow_mut().vetoed.insert(call);
         match self.connector.fail_call(shard, seq, VETO_REASON, Span::secs(5)) {
-            Ok(_) => {
+            Ok(()) => {
                 let mut log = self.log.borrow_mut();
                 let at = log.now;
                 log.failed_by_veto.push(FailedByVeto { shard, call, at });

@@ -1,5 +1,7 @@
 //! The programs that make fresh reads from the replicas' databases.
-use ordain_client::{Bookmark, Commit, Failure, FreshError, FreshReader, Kept, Record, Store, StoreError, StoredId, SubscriptionError};
+use ordain_client::{
+    Bookmark, Commit, Failure, FreshError, FreshReader, Kept, Record, Store, StoreError, StoredId, SubscriptionError,
+};
 use ordain_os::poll;
 use ordain_types::{NodeId, OrderNo, Span};
 

@@ -328,7 +328,9 @@ impl World {
                 replica.cursor = CursorId::new(Some(replica.shard), "b").expect("the name is valid");
                 Tried::StopForName
             }
-            ServeError::Store(cause) if trouble == Trouble::Outage && cause.to_string().contains("the disk is full") => {
+            ServeError::Store(cause)
+                if trouble == Trouble::Outage && cause.to_string().contains("the disk is full") =>
+            {
                 Tried::StopForStore
             }
             ServeError::Subscription(SubscriptionError::BeyondCut { .. })

@@ -70,7 +70,9 @@ fn old_vote(seq: u64, order: OrderNo, outcome: &Outcome, is_local: bool) -> Vec<
     // The process, and a resume point at the start of the sequence.
     bytes.extend(words(&[1, 0, 0, 0, 0, 0]));
     let digest = match outcome {
-        Ok(result) => Some([&words(&[order.get(), result.len() as u64]), result.as_bytes(), result.as_bytes()].concat()),
+        Ok(result) => {
+            Some([&words(&[order.get(), result.len() as u64]), result.as_bytes(), result.as_bytes()].concat())
+        }
         Err(reason) if is_local && is_declined(outcome) => {
             Some([&words(&[order.get(), !(reason.len() as u64)]), reason.as_bytes()].concat())
         }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use ordain_types::{NodeId, OrderNo};
-use ordain_wire::data::voting::{Decision, FailureCause, Message, Note};
 use ordain_wire::data::votes;
+use ordain_wire::data::voting::{Decision, FailureCause, Message, Note};
 
 use crate::check::{Broken, hold};
 use crate::cluster::Ordered;

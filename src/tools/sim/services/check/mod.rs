@@ -49,7 +49,12 @@ fn check_fresh_read(serial: &Serial<'_>, read: &FreshRead, delivered: usize) -> 
     for (index, row) in read.rows.iter().enumerate() {
         let order = row.call.0;
         hold!(serial.fates.contains_key(&row.call), "I55", "a fresh read sees call {order}, which is lost");
-        hold!(is_right(serial, shard, index, row), "I55", "a fresh read sees the outcome {:.80?} of {order}", row.outcome);
+        hold!(
+            is_right(serial, shard, index, row),
+            "I55",
+            "a fresh read sees the outcome {:.80?} of {order}",
+            row.outcome
+        );
     }
     if let Some(((missing, _), _)) = serial.steps_of(shard).get(read.rows.len()) {
         let is_later = missing.get() > delivered as u64;
@@ -114,7 +119,11 @@ impl World {
             let is_old = order <= self.log.borrow().upgraded_at;
             hold!(was_decided || is_old, "I51", "{cursor} has committed call {order} before its decision");
             let outcome = &row.outcome;
-            hold!(is_right(serial, shard, index, row), "I50", "{cursor} has {outcome:.80?} for {order}, not {fate:.80?}");
+            hold!(
+                is_right(serial, shard, index, row),
+                "I50",
+                "{cursor} has {outcome:.80?} for {order}, not {fate:.80?}"
+            );
         }
         let (last, expected) = serial.steps_of(shard)[after + commit.rows.len() - 1];
         let is_known = !matches!(serial.fates[&last], Fate::Unknown | Fate::Repeat(_));
@@ -171,9 +180,8 @@ impl World {
                 && is_declined(outcome)
                 && !failure.has_any_reason
             {
-                let gives_it = |(by, reason): &(NodeId, String)| {
-                    Some(*by) == heard.declined_by && Err(reason) == outcome.as_ref()
-                };
+                let gives_it =
+                    |(by, reason): &(NodeId, String)| Some(*by) == heard.declined_by && Err(reason) == outcome.as_ref();
                 // An earlier release has not always stored who declined.
                 let is_unsaid = heard.declined_by.is_none() && original.0 <= self.log.borrow().upgraded_at;
                 let is_true = is_unsaid || failure.reasons.iter().any(gives_it);

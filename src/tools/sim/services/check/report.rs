@@ -48,7 +48,12 @@ fn describe_order(order: &[Ordered]) -> String {
             (Some((service, message)), _) => format!("{service} {message:?}"),
             (None, Some((_, transfer))) => {
                 let ids: Vec<_> = transfer.participants.iter().map(|id| id.get()).collect();
-                format!("call {ids:?} {:?}, verdicts {:?}, id {:.6}", transfer.kind, transfer.verdicts, transfer.tx.to_string())
+                format!(
+                    "call {ids:?} {:?}, verdicts {:?}, id {:.6}",
+                    transfer.kind,
+                    transfer.verdicts,
+                    transfer.tx.to_string()
+                )
             }
             (None, None) => "a vote of the first format".to_owned(),
         };
@@ -74,11 +79,14 @@ fn describe_vote(vote: &Vote<'_>) -> String {
 
 fn describe_decision(decision: &Decision<'_>) -> String {
     let standing = decision.standing;
-    let mut text = format!("decided {} ({:04x}), {} pending:", standing.decided, standing.checksum & 0xffff, standing.pending);
+    let mut text =
+        format!("decided {} ({:04x}), {} pending:", standing.decided, standing.checksum & 0xffff, standing.pending);
     for note in decision.notes {
         _ = match note {
             Note::Failed(failure) => match failure.cause {
-                FailureCause::Reason(reason) => write!(text, " {} fails at {} `{reason:.40}`", failure.order, failure.service),
+                FailureCause::Reason(reason) => {
+                    write!(text, " {} fails at {} `{reason:.40}`", failure.order, failure.service)
+                }
                 cause => write!(text, " {} fails at {} {cause:?}", failure.order, failure.service),
             },
             Note::Verdict { order, giver, .. } => write!(text, " {order} verdict of {giver}"),

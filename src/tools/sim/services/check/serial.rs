@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_types::{NodeId, OrderNo, TxId};
-use ordain_wire::data::voting::FailureCause;
 use ordain_wire::data::votes;
+use ordain_wire::data::voting::FailureCause;
 
 use super::decisions::Decisions;
 use crate::check::{Broken, hold};
@@ -101,7 +101,8 @@ fn run(serial: &Serial<'_>, transfer: &Transfer) -> BTreeMap<NodeId, (Outcome, A
     let mut runs = BTreeMap::new();
     let mut verdicts = BTreeMap::from([(OBSERVER, None)]);
     for shard in transfer.shards() {
-        let read = transfer.informants_of(shard).iter().map(|giver| verdicts.get(giver).map(Option::<Vec<u8>>::as_deref));
+        let read =
+            transfer.informants_of(shard).iter().map(|giver| verdicts.get(giver).map(Option::<Vec<u8>>::as_deref));
         let Some(read) = read.collect::<Option<Vec<_>>>() else { continue };
         let mut account = serial.account_of(shard);
         let outcome = account.transact(shard, transfer, &read);
@@ -127,7 +128,8 @@ impl World {
         for (call, transfer) in calls_in(order) {
             let runs = run(&serial, &transfer);
             let original = *serial.first_calls.entry(transfer.tx).or_insert(call);
-            let fate = if original == call { self.fate_of(&serial, call, &transfer, &runs)? } else { Fate::Repeat(original) };
+            let fate =
+                if original == call { self.fate_of(&serial, call, &transfer, &runs)? } else { Fate::Repeat(original) };
             self.check_decisions(&serial, call.0, &transfer, &fate)?;
             if matches!(fate, Fate::Unknown) {
                 serial.unknown_shards.extend(transfer.shards());
@@ -208,7 +210,13 @@ impl World {
     }
 
     /// I51: each shard is told what the serial execution gives, so no call is split.
-    fn check_decisions(&self, serial: &Serial<'_>, order: OrderNo, transfer: &Transfer, fate: &Fate) -> Result<(), Broken> {
+    fn check_decisions(
+        &self,
+        serial: &Serial<'_>,
+        order: OrderNo,
+        transfer: &Transfer,
+        fate: &Fate,
+    ) -> Result<(), Broken> {
         for shard in transfer.shards() {
             let Some(told) = serial.decisions.told.get(&(shard, order)) else { continue };
             if told.is_skipped {

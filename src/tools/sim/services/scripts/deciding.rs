@@ -8,7 +8,7 @@ use super::steps::{
     start_with, transfer, veto_last_call, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
-use crate::check::hold;
+use crate::check::{Broken, hold};
 use crate::services::bank::{Kind, Transfer, Verdicts, is_declined};
 use crate::services::callers::UNAVAILABLE;
 use crate::services::coverage::Tried;

@@ -2,8 +2,8 @@
 use ordain_client::{Call, Failure, Registry};
 use ordain_os::poll;
 use ordain_types::{Fix, OrderNo, Span};
-use ordain_wire::data::voting::Message;
 use ordain_wire::data::votes;
+use ordain_wire::data::voting::Message;
 
 use super::steps::{
     Returned, await_answer, call, expect_stop, has_stopped, has_warned, messages, order_new, pause, raises, resume,
@@ -113,18 +113,21 @@ fn a_late_replica_answers_nothing_that_it_has_yet_to_compare() {
 
 #[test]
 fn a_replica_that_a_peers_decline_overrules_reports_it_and_goes_on() {
-    assert_needed(calm_plan(2, 2), Fix::CheckPeersDecline, "unnoticed", |world| {
-        let declines: Function = |_, _| Err(Failure::Declined("by mistake".to_owned()));
-        start_with(world, &[declines, sound, sound, sound])?;
-        pause(world, 1);
-        assert!(call(world, Kind::Sound, &[SHARD, OTHER])?.is_err());
-        resume(world, 1);
-        wait_ms(world, 100)?;
-        let reports = messages(world, |message| matches!(message, Message::Overruled { replica: "b", by: "a" }));
-        hold!(reports == 1 && has_warned(world, 1, "declined it first"), "R-DECLINE", "the decline goes unnoticed");
-        assert!(rows(world, 1) == 1 && !has_stopped(world, 1));
-        Ok(())
-    });
+    for rule in [Fix::CheckPeersDecline, Fix::ReportOverruled] {
+        assert_needed(calm_plan(2, 2), rule, "unnoticed", |world| {
+            let declines: Function = |_, _| Err(Failure::Declined("by mistake".to_owned()));
+            start_with(world, &[declines, sound, sound, sound])?;
+            pause(world, 1);
+            assert!(call(world, Kind::Sound, &[SHARD, OTHER])?.is_err());
+            resume(world, 1);
+            wait_ms(world, 100)?;
+            let reports = messages(world, |message| matches!(message, Message::Overruled { replica: "b", by: "a" }));
+            let marker = world.cluster.ledger().unwrap().backlog(votes::stopped_cursor(world.replicas[1].cursor));
+            hold!(reports == 1 && marker.is_some(), "R-DECLINE", "the decline goes unnoticed");
+            assert!(rows(world, 1) == 1 && !has_stopped(world, 1) && has_warned(world, 1, "declined it first"));
+            Ok(())
+        });
+    }
 }
 
 #[test]
@@ -165,14 +168,19 @@ fn a_replica_that_has_missed_a_decision_stops() {
 
 #[test]
 fn the_servers_keep_the_decisions_for_a_replica_that_is_away() {
-    assert_passes(Plan { retention: Retention::Few, ..calm_plan(2, 2) }, |world| {
-        start(world)?;
-        world.replicas[1].process.kill();
-        miss_a_failure(world)?;
-        // It reads all decisions before it has followed them, and needs them again after a crash.
-        resume(world, 1);
-        world.run_until("the first commits", |world| rows(world, 1) > 20)?;
-        world.replicas[1].process.kill();
-        world.finish()
-    });
+    assert_needed(
+        Plan { retention: Retention::Few, ..calm_plan(2, 2) },
+        Fix::KeepVotes,
+        "stops without cause",
+        |world| {
+            start(world)?;
+            world.replicas[1].process.kill();
+            miss_a_failure(world)?;
+            // It reads all decisions before it has followed them, and needs them again after a crash.
+            resume(world, 1);
+            world.run_until("the first commits", |world| rows(world, 1) > 20)?;
+            world.replicas[1].process.kill();
+            world.finish()
+        },
+    );
 }

@@ -3,8 +3,7 @@ use ordain_types::Fix;
 use ordain_wire::data::voting::Message;
 
 use super::steps::{
-    await_answer, messages, order, order_new, pause, raises, resume, rows, start, start_with, transfer,
-    wait_ms,
+    await_answer, messages, order, order_new, pause, raises, resume, rows, start, start_with, transfer, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, calm_plan};
 use crate::check::{Broken, hold};

@@ -1,13 +1,13 @@
 //! Restores and failovers, and the fresh reads and answers that cross them.
-use ordain_client::{CursorOptions, Registry, Ticket};
+use ordain_client::{Bookmark, CursorOptions, Registry, Ticket};
 use ordain_journal::memory::Memory;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Fix, Mutated, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
 
 use super::steps::{
-    call, freeze_in, has_stopped, order_new, pause, restore_from, resume, rows, send, settle_a_call, start,
-    veto_last_call, wait_ms,
+    call, expect_stop, freeze_in, has_stopped, order_new, pause, restore_from, resume, rows, send, settle_a_call,
+    start, veto_last_call, wait_ms,
 };
 use super::{OTHER, SEEDS, SHARD, assert_needed, assert_passes, calm_plan, play, world_of};
 use crate::check::{Broken, hold};
@@ -125,6 +125,23 @@ fn a_store_is_refused_if_a_restore_has_lost_the_decision_on_which_it_rests() {
 }
 
 #[test]
+fn a_store_of_this_release_that_is_ahead_of_the_decisions_has_no_call_skipped() {
+    assert_needed(plan(1, 1), Fix::SkipOnlyOldCalls, "goes on", |world| {
+        let backup = fail_a_call_after_a_backup(world)?;
+        world.run_until("the call to fail", World::have_calls_ended)?;
+        world.replicas[0].process.kill();
+        let restore = world.restore_servers(backup, None)?;
+        world.advance_to(restore.boots_at)?;
+        // Without its basis, the store gets past the check of its history.
+        let mut disk = world.replicas[0].disk.borrow_mut();
+        disk.votes = format!("{} {}", disk.votes.rsplit_once(' ').unwrap().0, Bookmark::START);
+        drop(disk);
+        world.replicas[0].stays_stopped = true;
+        expect_stop(world, 0, "have decided only")
+    });
+}
+
+#[test]
 fn a_fresh_read_refuses_a_failure_that_a_restore_has_taken_back() {
     assert_needed(plan(1, 1), Fix::ConfirmVotes, "a fresh read sees the outcome", lose_a_committed_failure);
 }
@@ -197,8 +214,10 @@ fn a_caller_takes_no_late_answer_to_a_question_from_before_a_restore() {
 
 #[test]
 fn a_cursor_that_a_restore_has_lost_is_added_again() {
-    assert_passes(plan(1, 2), |world| {
+    assert_needed(plan(1, 2), Fix::AddLostCursor, "there is no cursor new", |world| {
         start(world)?;
+        // Several round trips must fit into one wait of the replica.
+        world.cluster.network.set_delay(MS / 50);
         world.replicas[0].process.kill();
         for _ in 0..3 {
             assert!(call(world, Kind::Sound, &[SHARD])?.is_ok());
