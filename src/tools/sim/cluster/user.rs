@@ -57,11 +57,6 @@ impl UserHost {
         self.blocked = rng.choice(self.ports().received.keys()).map(|port| (*port, until));
     }
 
-    #[cfg(test)]
-    pub(crate) fn block_newest_socket(&mut self, until: u64) {
-        self.blocked = self.ports().received.keys().max().map(|port| (*port, until));
-    }
-
     fn is_blocked(&self, port: u16, now: u64) -> bool {
         let is_left_out = self.only_port.is_some_and(|only| only != port);
         is_left_out || self.blocked.is_some_and(|(blocked, until)| blocked == port && now < until)

@@ -53,7 +53,6 @@ impl Failure {
 }
 
 pub(super) struct Serial<'a> {
-    pub(super) order: &'a [Ordered],
     pub(super) decisions: Decisions<'a>,
     pub(super) fates: BTreeMap<CallId, Fate>,
     /// Each shard's calls, with its account after each.
@@ -117,7 +116,6 @@ fn run(serial: &Serial<'_>, transfer: &Transfer) -> BTreeMap<NodeId, (Outcome, A
 impl World {
     pub(super) fn execute_all<'a>(&self, order: &'a [Ordered]) -> Result<Serial<'a>, Broken> {
         let mut serial = Serial {
-            order,
             decisions: Decisions::read(order)?,
             fates: BTreeMap::new(),
             steps: BTreeMap::new(),
