@@ -1,13 +1,11 @@
 """The shards that the benchmark `together` calls: their accounts, their function, and a replica.
 
-Arguments of a replica: the servers, a key file, the database's URL, the shard, and the options of `serve` as JSON.
+Arguments of a replica: the servers, a key file, the database's URL, and the shard.
 """
 
 import contextlib
-import json
 import sqlite3
 import sys
-from functools import partial
 from typing import Any, NamedTuple
 
 import ordain
@@ -60,23 +58,22 @@ def add(cursor: Any, account: int, amount: int) -> int:
     return balance
 
 
-def apply(shard: int, cursor: Any, call: ordain.Call) -> bytes:
-    """Runs one statement at the payer's shard and one at the payee's. Any other shard only votes."""
+def apply(cursor: Any, call: ordain.Call) -> bytes:
+    """Runs one statement at the payer's shard and one at the payee's."""
     transfer = Transfer(*map(int, call.data.split()))
-    if shard == transfer.payee_shard:
+    if call.participant == transfer.payee_shard:
         balance = add(cursor, transfer.payee, transfer.amount)
         if transfer.has_verdict:
             call.give_verdict(b"%d" % balance)
-    if shard == transfer.payer_shard:
+    if call.participant == transfer.payer_shard:
         if transfer.has_verdict:
             call.verdict_of(transfer.payee_shard)
         add(cursor, transfer.payer, -transfer.amount)
     return b"done"
 
 
-def main(servers: str, key: str, url: str, shard: str, options: str) -> None:
-    function = partial(apply, int(shard))
-    ordain.serve(servers, key, int(shard), connect(url), function, replica="a", **json.loads(options))
+def main(servers: str, key: str, url: str, shard: str) -> None:
+    ordain.serve(servers, key, int(shard), connect(url), apply, replica="a")
 
 
 if __name__ == "__main__":

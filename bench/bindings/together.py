@@ -32,79 +32,50 @@ SHARD_IDS = itertools.count(1)
 
 
 @dataclass(frozen=True)
-class Setup:
-    """Shards with one replica each, which several cases may share."""
-
-    shards: int
-    together: bool
-    speculate: bool
-
-
-SEPARATE = Setup(2, together=False, speculate=False)
-TWO = Setup(2, together=True, speculate=False)
-TWO_SPECULATING = Setup(2, together=True, speculate=True)
-FOUR = Setup(4, together=True, speculate=False)
-FOUR_SPECULATING = Setup(4, together=True, speculate=True)
-
-
-@dataclass(frozen=True)
 class Case:
     name: str
-    setup: Setup
     load: Load
-    # Each call names all shards, and not only those of its two accounts.
-    names_all: bool = False
 
     def has_baseline(self) -> bool:
-        return self.setup.together and not self.load.has_verdict
+        return self.load.shards > 1 and not self.load.has_verdict
 
 
 CASES = [
-    Case("one shard", SEPARATE, Load(shards=1)),
-    Case("one shard, 5 % declined", SEPARATE, Load(shards=1, declined_share=0.05)),
-    Case("one shard, 30 % declined", SEPARATE, Load(shards=1, declined_share=0.3)),
-    Case("two shards that commit separately", SEPARATE, Load()),
-    Case("two shards", TWO, Load()),
-    Case("two shards", TWO_SPECULATING, Load()),
-    Case("two shards, 5 % declined", TWO_SPECULATING, Load(declined_share=0.05)),
-    Case("two shards, 30 % declined", TWO_SPECULATING, Load(declined_share=0.3)),
-    Case("two shards, hot accounts", TWO_SPECULATING, Load(accounts=HOT_ACCOUNTS)),
-    Case("two shards, one call at a time", TWO, Load(in_flight=1)),
-    Case("two shards, one call at a time", TWO_SPECULATING, Load(in_flight=1)),
-    Case("a verdict", TWO, Load(has_verdict=True)),
-    Case("a verdict", TWO_SPECULATING, Load(has_verdict=True)),
-    Case("a verdict, 5 % declined", TWO_SPECULATING, Load(has_verdict=True, declined_share=0.05)),
-    Case("a verdict, 30 % declined", TWO_SPECULATING, Load(has_verdict=True, declined_share=0.3)),
-    Case("four shards, the pair named", FOUR, Load(shards=4)),
-    Case("four shards, the pair named", FOUR_SPECULATING, Load(shards=4)),
-    Case("four shards, all named", FOUR, Load(shards=4), names_all=True),
-    Case("four shards, all named", FOUR_SPECULATING, Load(shards=4), names_all=True),
+    Case("one shard", Load(shards=1)),
+    Case("one shard, 5 % declined", Load(shards=1, declined_share=0.05)),
+    Case("one shard, one call at a time", Load(shards=1, in_flight=1)),
+    Case("two shards", Load()),
+    Case("two shards, 5 % declined", Load(declined_share=0.05)),
+    Case("two shards, 30 % declined", Load(declined_share=0.3)),
+    Case("two shards, hot accounts", Load(accounts=HOT_ACCOUNTS)),
+    Case("two shards, one call at a time", Load(in_flight=1)),
+    Case("a verdict", Load(has_verdict=True)),
+    Case("a verdict, 5 % declined", Load(has_verdict=True, declined_share=0.05)),
+    Case("four shards", Load(shards=4)),
+    Case("four shards, 5 % declined", Load(shards=4, declined_share=0.05)),
 ]
 
 
 class Bank:
-    """The running replicas of a setup."""
+    """Shards with one replica each, which several cases share."""
 
-    def __init__(self, stack: contextlib.ExitStack, cluster: tuple[str, str], server: Any, setup: Setup) -> None:
+    def __init__(self, stack: contextlib.ExitStack, cluster: tuple[str, str], server: Any, shards: int) -> None:
         self._cluster = cluster
         self._books = Books()
-        self._shards = list(itertools.islice(SHARD_IDS, setup.shards))
+        self._shards = list(itertools.islice(SHARD_IDS, shards))
         self._urls = {shard: accounts.create(server, f"shard{shard}") for shard in self._shards}
-        options = json.dumps({"together": self._shards if setup.together else [], "speculate": setup.speculate})
         for shard, url in self._urls.items():
-            command = [sys.executable, "-B", accounts.__file__, *cluster, url, str(shard), options]
+            command = [sys.executable, "-B", accounts.__file__, *cluster, url, str(shard)]
             replica = stack.enter_context(subprocess.Popen(command))
             stack.callback(replica.kill)
 
-    def _named_by(self, transfer: Transfer, case: Case) -> list[int]:
+    @staticmethod
+    def _named_by(transfer: Transfer) -> list[int]:
         if transfer.payee_shard == NO_SHARD:
             return [transfer.payer_shard]
         if transfer.has_verdict:
             return [transfer.payee_shard, transfer.payer_shard]
-        pair = [transfer.payer_shard, transfer.payee_shard]
-        if case.names_all:
-            return pair + [shard for shard in self._shards if shard not in pair]
-        return pair
+        return [transfer.payer_shard, transfer.payee_shard]
 
     def rate(self, case: Case, seconds: float) -> float:
         """Sends calls for so long, and waits for their results. Returns the calls per second, declined or not."""
@@ -114,7 +85,7 @@ class Bank:
             while time.monotonic() < begun + seconds:
                 transfer = case.load.draw(self._shards)
                 transfers.append(transfer)
-                yield uuid.uuid4(), self._named_by(transfer, case), transfer.encode()
+                yield uuid.uuid4(), self._named_by(transfer), transfer.encode()
 
         declined = set()
         with ordain.Client(*self._cluster, timeout=60, in_flight_max=case.load.in_flight) as client:
@@ -126,9 +97,6 @@ class Bank:
                     declined.add(reply.user)
                 elif reply.error:
                     raise reply.error
-            # A call's result comes from its first shard. One that commits separately may still be behind.
-            if case.setup == SEPARATE:
-                self._wait_applied(client)
             took = time.monotonic() - begun
         for number, transfer in enumerate(transfers):
             self._books.enter(transfer, is_declined=number in declined)
@@ -150,10 +118,10 @@ def measure(server: Any, cluster: tuple[str, str], rounds: int, seconds: float) 
     rates: dict[Case, list[float]] = {case: [] for case in CASES}
     baselines: dict[Load, list[float]] = {}
     with contextlib.ExitStack() as stack:
-        setups = dict.fromkeys(case.setup for case in CASES)
-        banks = {setup: Bank(stack, cluster, server, setup) for setup in setups}
-        for setup, bank in banks.items():
-            bank.rate(Case("warm-up", setup, Load(shards=setup.shards), names_all=True), WARM_UP_SECONDS)
+        sizes = dict.fromkeys(case.load.shards for case in CASES)
+        banks = {size: Bank(stack, cluster, server, size) for size in sizes}
+        for size, bank in banks.items():
+            bank.rate(Case("warm-up", Load(shards=size)), WARM_UP_SECONDS)
         coordinator = two_phase.Coordinator(stack, server) if isinstance(server, databases.Postgres) else None
         if coordinator:
             coordinator.best_rate(Load(shards=two_phase.SHARDS), WARM_UP_SECONDS)
@@ -161,7 +129,7 @@ def measure(server: Any, cluster: tuple[str, str], rounds: int, seconds: float) 
 
         for finished_rounds in range(rounds):
             for case in CASES:
-                rates[case].append(banks[case.setup].rate(case, seconds))
+                rates[case].append(banks[case.load.shards].rate(case, seconds))
                 # Cases with the same load share one turn of the baseline in each round.
                 if coordinator and case.has_baseline() and len(baselines[case.load]) == finished_rounds:
                     baselines[case.load].append(coordinator.best_rate(case.load, seconds))
@@ -173,7 +141,6 @@ def measure(server: Any, cluster: tuple[str, str], rounds: int, seconds: float) 
     return [
         {
             "name": case.name,
-            "speculate": case.setup.speculate,
             "per_s": rates[case],
             "two_phase_per_s": baselines.get(case.load, []) if case.has_baseline() else [],
         }

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
-    Ask, Bookmark, Client, Commit, Connector, CursorId, NodeId, Options, OrderNo, Record, Span, Store, StoreError, TxId,
+    Ask, Bookmark, Client, Commit, Connector, CursorId, Kept, NodeId, Options, OrderNo, Record, Span, Store, StoreError, StoredId, TxId,
 };
 use ordain_keys::{Identity, read_cluster};
 use ordain_os::clock;
@@ -57,6 +57,30 @@ impl Store for Memory {
     }
 
     fn savepoint(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    fn votes(&mut self) -> Result<String, StoreError> {
+        Ok(String::new())
+    }
+
+    fn find_ids(&mut self, _: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    fn check(&mut self) -> Result<(), ordain::Failure> {
+        Ok(())
+    }
+
+    fn keep(&mut self) -> Result<Kept, ordain::Failure> {
+        Ok(Kept::Shared)
+    }
+
+    fn roll_back(&mut self, count: usize) -> Result<usize, StoreError> {
+        Ok(count)
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
         Ok(())
     }
 

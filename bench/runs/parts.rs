@@ -111,7 +111,8 @@ pub(crate) const PARTS: &[Part] = &[
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs
                 wire/data/reads_long.rs
                 wire/data/backlog.rs wire/data/cursor.rs wire/transfer.rs wire/backup.rs protocol/restore/ journal/
-                archive/ disk/ wire/archive.rs server/order/archive/ bindings/ recovery/ gateway/",
+                archive/ disk/ wire/archive.rs server/order/archive/ bindings/ recovery/ gateway/
+                service/ wire/data/voting/",
     },
 ];
 

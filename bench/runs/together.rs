@@ -1,4 +1,4 @@
-//! `together`: transfers between shards that commit together, with and without `speculate`, beside two-phase commit.
+//! `together`: transfers within a shard and between shards, beside two-phase commit.
 //!
 //! **How.** Each kind of database gets a new cluster with the journal. The cases take turns, and a ratio is taken
 //! within a round. Callers and replicas are in Python, so the build of this program does not affect the results.
@@ -19,14 +19,10 @@ use super::production::replica::databases_dir;
 use crate::support::metrics::{Metrics, spreads};
 use crate::support::{Args, Failure, Found};
 
-/// Room for the backlogs of the 14 shards that run at once.
-const BACKLOG: (&str, &str) = ("ledger.backlog", "256MiB");
-
 /// The results of one case.
 #[derive(Debug)]
 pub(super) struct Case {
     pub(super) name: String,
-    pub(super) speculate: bool,
     /// Each has `sqlite_per_s` and `postgres_per_s`. With a baseline, it also has `two_phase_per_s` and
     /// `times_two_phase`.
     pub(super) rounds: Vec<Metrics>,
@@ -36,7 +32,6 @@ pub(super) struct Case {
 #[derive(Deserialize)]
 struct Rates {
     name: String,
-    speculate: bool,
     per_s: Vec<f64>,
     /// Empty if the case has no baseline.
     two_phase_per_s: Vec<f64>,
@@ -47,7 +42,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     install_python(python.path(), args.wheel.as_deref())?;
     let cases = measure(args, python.path(), args.rounds(1, 3))?;
     let cases =
-        cases.iter().map(|case| json!({"name": case.name, "speculate": case.speculate, "runs": spreads(&case.rounds)}));
+        cases.iter().map(|case| json!({"name": case.name, "runs": spreads(&case.rounds)}));
     let metrics = Map::from_iter([("cases".to_owned(), cases.collect())]);
     Ok(Found { engine: "auto".to_owned(), waiting: "park", floor: json!("two-phase commit"), metrics })
 }
@@ -62,7 +57,7 @@ pub(super) fn measure(args: &Args, python: &Path, rounds: u32) -> Result<Vec<Cas
 fn measure_on(database: &str, args: &Args, python: &Path, rounds: u32) -> Result<Vec<Rates>, Failure> {
     let dir = scratch(&std::path::absolute(args.disk()?)?)?;
     let has_journal = true;
-    let cluster = journal::start(dir.path(), has_journal, &[BACKLOG])?;
+    let cluster = journal::start(dir.path(), has_journal, &[])?;
     // Replicas add their own cursors, which only this principal may do by default.
     let key = cluster.file("local.key");
     Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "local")?.create(&key)?;
@@ -92,5 +87,5 @@ fn combine(sqlite: &Rates, postgres: Rates) -> Case {
         }
         rounds.push(metrics);
     }
-    Case { name: postgres.name, speculate: postgres.speculate, rounds }
+    Case { name: postgres.name, rounds }
 }

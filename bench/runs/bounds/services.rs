@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
-    Call, CallError, Client, Connector, CursorId, NodeId, Options, OutcomeError, Service, Span, Timestamp, TxId,
+    Call, CallError, Client, Connector, CursorId, NodeId, Options, OutcomeError, Service, Span, TxId,
 };
 use ordain_os::clock;
 
@@ -85,8 +85,7 @@ fn time_call(client: &mut Client, shards: &[NodeId], data: &[u8]) -> Result<Span
 fn with_replicas(connector: &Connector, name: &str, work: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
     let mut services = Vec::new();
     for shard in SHARDS {
-        let service = connector.service(CursorId::new(Some(shard), name)?, Memory)?;
-        services.push(service.together(&SHARDS, Timestamp::default())?);
+        services.push(connector.service(CursorId::new(Some(shard), name)?, Memory)?);
     }
     let is_done = AtomicBool::new(false);
     let serve = |mut service: Service<Memory>| {

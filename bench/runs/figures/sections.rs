@@ -414,15 +414,14 @@ fn together(run: &Run<'_>) -> Text {
     check_databases_disk(run)?;
     let cases = together::measure(run.args, run.python, run.rounds)?;
     let row_of = |case: &together::Case, metrics: [&str; 2]| {
-        let speculate = if case.speculate { "on" } else { "off" };
-        row(&format!("{} | {speculate}", case.name), &case.rounds, &metrics.map(|name| (name, 1.0)))
+        row(&case.name, &case.rounds, &metrics.map(|name| (name, 1.0)))
     };
     let rows = cases.iter().map(|case| row_of(case, ["sqlite_per_s", "postgres_per_s"]));
     let rates =
-        table("workload | `speculate` | calls per second with SQLite | calls per second with PostgreSQL", rows)?;
+        table("workload | calls per second with SQLite | calls per second with PostgreSQL", rows)?;
     let compared = cases.iter().filter(|case| case.rounds.iter().any(|round| round.contains_key("two_phase_per_s")));
     let rows = compared.map(|case| row_of(case, ["two_phase_per_s", "times_two_phase"]));
-    let head = "workload on PostgreSQL | `speculate` | transfers per second with two-phase commit | Ordain's relative throughput";
+    let head = "workload on PostgreSQL | transfers per second with two-phase commit | Ordain's relative throughput";
     Ok(format!("{rates}\n\n{}", table(head, rows)?))
 }
 
