@@ -32,7 +32,6 @@ pub mod subscription;
 pub mod tx_host;
 mod warnings;
 
-use ordain_session::shared::short_list;
 pub use ordain_session::{channel, instance_quorum, retry_token, version};
 pub use ordain_session::{sans_io, trace};
 

@@ -8,11 +8,13 @@
 use std::collections::hash_map::Entry;
 
 use ordain_session::outbox::Outbox;
+use ordain_session::shared::outcome_error::OutcomeError;
+use ordain_session::shared::short_list::ShortList;
+use ordain_session::shared::ticket::Ticket;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::data::relay::{Asker, Piece, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
 
-use super::error::OutcomeError;
 use super::id_map::IdMap;
 use super::inquiry::Inquiry;
 use super::joins::{Joins, Window};
@@ -21,10 +23,8 @@ use super::pieces::{Answer, Pieces};
 use super::question_table::QuestionTable;
 use super::responder::{EXPIRED, role};
 use super::tags::Tags;
-use super::ticket::Ticket;
 use super::watch::Watches;
 use super::{notice, pages};
-use crate::short_list::ShortList;
 use crate::warnings::{WARN_AFTER, WARN_EVERY};
 
 const BURST: usize = 1_024;

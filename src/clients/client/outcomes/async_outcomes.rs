@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
 use ordain_os::{clock, poll};
+use ordain_session::shared::outcome_error::OutcomeError;
+use ordain_session::shared::ticket::Ticket;
 use ordain_types::{LocalTime, NodeId, Span};
 
 use super::blocking::Outcomes;
-use super::error::OutcomeError;
 use super::limits::PAUSE_MIN;
 use super::responder::Question;
-use super::ticket::Ticket;
 use crate::io_thread::{IoThread, lock, must_end};
 
 /// [`Outcomes`] for async programs, under any runtime. Any number of tasks may share it, and dropping a future loses

@@ -7,13 +7,13 @@ use std::time::Duration;
 use ordain_os::net::gather::Gather;
 use ordain_os::{clock, poll};
 use ordain_session::channel::CLEAR_TTL;
+use ordain_session::shared::outcome_error::OutcomeError;
+use ordain_session::shared::ticket::Ticket;
 use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerSet, Span, Timestamp};
 use ordain_wire::client::ToClient;
 
-use super::error::OutcomeError;
 use super::responder::{Question, Reply};
 use super::sides::Sides;
-use super::ticket::Ticket;
 use crate::connector::Connector;
 use crate::query::link::{Buffers, Heard, Link};
 use crate::warnings::Warnings;

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ordain_session::outbox::Outbox;
+use ordain_session::shared::ticket::Ticket;
 use ordain_types::ServerId;
 use ordain_wire::data::relay::{Asker, BYTES_MAX, Marks, OUTCOME_MAX, Piece, Relay, Subject, Verb};
 
 use super::pages::{self, Label};
 use super::recent::{Key, Recent};
-use super::ticket::Ticket;
 
 pub(super) const LONG_BYTES_MAX: usize = 64 << 20;
 /// No pages are sent without a request while the outbox has this many bytes, so that a batch causes no flood.

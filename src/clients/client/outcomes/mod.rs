@@ -36,7 +36,7 @@ mod tags;
 mod tests;
 mod watch;
 
-pub(crate) use ordain_session::shared::{decline, outcome_error as error, ticket};
+pub(crate) use ordain_session::shared::{outcome_error as error, ticket};
 
 pub use self::async_outcomes::AsyncOutcomes;
 pub use self::blocking::Outcomes;

@@ -2,8 +2,8 @@
 use ordain_types::NodeId;
 use ordain_wire::data::relay::{Marks, Piece, Relay, Verb};
 
-use super::decline;
-use super::error::OutcomeError;
+use ordain_session::shared::decline;
+use ordain_session::shared::outcome_error::OutcomeError;
 
 /// How a question has ended.
 #[derive(Debug)]

@@ -150,7 +150,7 @@ impl<Q> QuestionTable<Q> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcomes::error::OutcomeError;
+    use ordain_session::shared::outcome_error::OutcomeError;
 
     #[test]
     fn the_queues_stay_short_behind_questions_that_stay() {

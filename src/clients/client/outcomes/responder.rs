@@ -7,17 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_session::outbox::Outbox;
+use ordain_session::shared::outcome_error::OutcomeError;
+use ordain_session::shared::ticket::Ticket;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::data::relay::{Asker, Marks, OUTCOME_MAX, RESULT_MAX, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
 
-use super::error::OutcomeError;
 use super::given::{Given, Kept, Recipient};
 use super::limits::{KEPT_MAX, PAUSE_MIN, RENEW_PAUSE_MAX};
 use super::notice::{self, Notice};
 use super::pages;
 use super::recent::Key;
-use super::ticket::Ticket;
 use super::watch::Watchers;
 
 /// How long an asker that does not repeat its question is taken to wait.
@@ -28,12 +28,11 @@ pub(super) const EXPIRED: Verb = Verb::Watched;
 
 /// The question whether a participant is a service. It names no transaction, and the responder answers it by itself.
 pub(crate) mod role {
+    use ordain_session::shared::outcome_error::OutcomeError;
     use ordain_wire::data::relay::Subject;
     use ordain_wire::history::Landmark;
 
-    use super::OutcomeError;
-
-    pub(in crate::outcomes) const NUMBER: u8 = u8::MAX;
+    pub(crate) const NUMBER: u8 = u8::MAX;
 
     pub(super) fn is_asked_by(subject: Subject) -> bool {
         subject.landmark == Landmark::NONE && subject.number == NUMBER

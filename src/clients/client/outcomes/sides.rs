@@ -1,11 +1,11 @@
 //! The asker and the responder of one socket, without I/O.
 use ordain_session::outbox::Outbox;
+use ordain_session::shared::outcome_error::OutcomeError;
 use ordain_types::{Instance, LocalTime, NodeId, Refusal, ServerId, Span, majority_of};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Relay, Verb};
 
 use super::asker::{Overdue, Questions};
-use super::error::OutcomeError;
 use super::responder::{EXPIRED, Responder};
 
 #[derive(Debug)]

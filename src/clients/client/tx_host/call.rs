@@ -9,6 +9,7 @@ use std::fmt;
 use ordain_os::clock;
 use ordain_session::retry_token::RetryToken;
 use ordain_session::sans_io::{Ask, Handle};
+use ordain_session::shared::outcome_error::OutcomeError;
 use ordain_types::{LocalTime, NodeId, TxId};
 
 use super::all_results::{AllResults, split_results};
@@ -17,7 +18,6 @@ use super::open_calls::{Call, Ended, WaitFor};
 use super::place::{Place, Sent};
 use super::retry_id::SendId;
 use super::send_error::SendError;
-use crate::outcomes::error::OutcomeError;
 use crate::outcomes::pieces::Answer;
 use crate::outcomes::responder::role;
 use crate::outcomes::sides::Sides;

@@ -3,11 +3,11 @@
 //! It uses the same messages as [`Client::call`](crate::Client::call), on the sockets of the requests.
 use ordain_session::sans_io::Event;
 use ordain_session::sans_io::Machine;
+use ordain_session::shared::outcome_error::OutcomeError;
+use ordain_session::shared::ticket::Ticket;
 use ordain_types::{LocalTime, ServerId};
 
-use crate::outcomes::error::OutcomeError;
 use crate::outcomes::sides::Sides;
-use crate::outcomes::ticket::Ticket;
 
 /// The open questions for the results of one machine's calls.
 #[derive(Debug)]

@@ -4,6 +4,8 @@
 //! however many participants it has.
 
 use ordain_session::sans_io::{Completion, Early, End, Handle, Proof};
+use ordain_session::shared::outcome_error::OutcomeError;
+use ordain_session::shared::short_list::ShortList;
 use ordain_session::shared::ticket::Ticket;
 use ordain_session::trace::line::{Earlier, Line, Outcome, Part};
 use ordain_types::{
@@ -14,8 +16,6 @@ use ordain_wire::answer::AnswerView;
 
 use super::error::OrderError;
 use super::send_error::SendError;
-use crate::outcomes::error::OutcomeError;
-use crate::short_list::ShortList;
 
 /// A transaction's place: its number in the total order, and its number in the sequence of each participant.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -30,6 +30,7 @@ fn respond(connector: &Connector, is_service: bool, is_done: &AtomicBool) {
     if is_service {
         outcomes.answer_only(connector.connect(Options { timeout: LONG, ..Options::default() }).unwrap().instance());
     }
+    // Relaxed, like the store in `Stop`: the flag publishes no data.
     while !is_done.load(Ordering::Relaxed) {
         for call in feed.next_batch(100, Span::default()).unwrap().iter() {
             let outcome = match str::from_utf8(call.data).unwrap() {
@@ -51,6 +52,7 @@ fn with_responder(local: &LocalCluster, is_service: bool, test: impl FnOnce()) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
+            // Relaxed, like the load in `respond`.
             self.0.store(true, Ordering::Relaxed);
         }
     }
