@@ -12,7 +12,7 @@ use ordain_wire::history::Landmark;
 use crate::record::reason_of_repeat;
 use crate::store::{Store, StoreError, StoredId};
 
-const REUSED: &str = "an earlier call has this id, but other data, other participants or another sender; give each \
+pub(crate) const REUSED: &str = "an earlier call has this id, but other data, other participants or another sender; give each \
     call an id of its own, and repeat it unchanged";
 
 /// The first 64 bits of a BLAKE3 hash.

@@ -13,6 +13,7 @@
 
 mod call;
 mod ids;
+pub mod old_votes;
 mod position;
 mod record;
 mod replica;

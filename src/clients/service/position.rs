@@ -9,7 +9,7 @@ use ordain_types::{OrderNo, ParticipantSeq};
 
 use crate::store::StoreError;
 
-const INVALID: &str = "the voting state in the replica's store is damaged, or uses the format of a later release; \
+pub(crate) const INVALID: &str = "the voting state in the replica's store is damaged, or uses the format of a later release; \
     start this replica from a copy of another replica's store";
 
 /// A store's position among the decisions.
