@@ -5,8 +5,9 @@
 //!
 //! Numbers have 8 bytes and are little-endian. A text or a list has its length in bytes first. The image has the number
 //! of ranges of observers, and the first and last id of each. Then come the services, in the order of their roles: id,
-//! decided, passed, checksum, skipped, base, told, whether it is owed a decision; the voter's name, the pending entries,
-//! the outbox, the overruled replica and its peer; the number of vetoes, and the message of each.
+//! decided, passed, checksum, skipped, base, told, whether it is owed a decision, the order number of the last veto that
+//! found no room; the voter's name, the pending entries, the outbox, the overruled replica and its peer; the number of
+//! vetoes, and the message of each.
 //!
 //! Journals and backups store this, so every later release must read it.
 
@@ -23,7 +24,7 @@ use crate::data::backlog::narrow;
 
 const WORD: usize = size_of::<u64>();
 /// A service's numbers, with the lengths of its five texts and lists, and the number of its vetoes.
-const SLOT_WORDS: usize = 8 + 5 + 1;
+const SLOT_WORDS: usize = 9 + 5 + 1;
 pub(super) const SLOT_BYTES_MAX: usize =
     SLOT_WORDS * WORD + 3 * REPLICA_NAME_MAX + ENTRIES_BYTES_MAX + OUTBOX_MAX + VETOES_MAX * (WORD + VETO_BYTES_MAX);
 
@@ -43,7 +44,7 @@ fn put_counted(image: &mut Vec<u8>, bytes: &[u8]) {
 
 fn put_slot(image: &mut Vec<u8>, slot: &Slot, has_news: bool) {
     put_words(image, [slot.id.get().into(), slot.decided, slot.passed.get(), slot.checksum]);
-    put_words(image, [slot.skipped, slot.base.get(), slot.told, has_news.into()]);
+    put_words(image, [slot.skipped, slot.base.get(), slot.told, has_news.into(), slot.lost_veto.get()]);
     put_counted(image, slot.voter.as_bytes());
     put_counted(image, slot.pending().bytes());
     put_counted(image, &slot.outbox);
@@ -88,6 +89,7 @@ impl<'a> Input<'a> {
         slot.base = OrderNo::new(self.word(slot.passed.get())?);
         slot.told = self.word(slot.decided)?;
         let has_news = self.word(1)? == 1;
+        slot.lost_veto = OrderNo::new(self.word(last.get())?);
 
         let voter = self.name()?;
         let entries = List::<Entry<'_>>::parse(self.counted(ENTRIES_BYTES_MAX)?)?;

@@ -75,6 +75,8 @@ pub(super) struct Slot {
     pub(super) outbox: Vec<u8>,
     /// By position.
     pub(super) vetoes: Vec<Veto>,
+    /// The highest order number in a veto that has found no room there.
+    pub(super) lost_veto: OrderNo,
     /// The replica that was overruled last, and by whom. Both are empty if there is none.
     pub(super) overruled: String,
     pub(super) overruled_by: String,
@@ -108,6 +110,7 @@ impl Slot {
             voter: String::with_capacity(REPLICA_NAME_MAX),
             outbox: Vec::with_capacity(OUTBOX_MAX),
             vetoes: Vec::with_capacity(VETOES_MAX),
+            lost_veto: OrderNo::default(),
             overruled: String::with_capacity(REPLICA_NAME_MAX),
             overruled_by: String::with_capacity(REPLICA_NAME_MAX),
         }
@@ -125,6 +128,7 @@ impl Slot {
         self.set_pending("", &[]);
         self.outbox.clear();
         self.vetoes.clear();
+        self.lost_veto = OrderNo::default();
         self.on_overruled("", "");
     }
 
@@ -229,6 +233,11 @@ impl Slot {
 
     /// Passes over calls that an earlier release has applied, unless the message is void. Returns whether it has.
     pub(super) fn on_skip(&mut self, decided: u64, through: u64, order: OrderNo, bounds: Bounds) -> bool {
+        // It ends before a vetoed call, which a replica that is behind would otherwise apply.
+        let veto = self.vetoes.first().filter(|veto| veto.call <= through);
+        let (through, order) = veto.map_or((through, order), |veto| {
+            (veto.call - 1, order.min(OrderNo::new(veto.fields().0.get().saturating_sub(1))))
+        });
         let is_next = decided == self.decided && decided < through && through <= bounds.last_call;
         if !is_next || !is_between(order, self.passed, bounds) || !self.has_room() {
             return false;
@@ -245,8 +254,9 @@ impl Slot {
     pub(super) fn on_veto(&mut self, data: &[u8], bounds: Bounds) {
         let Some(Message::Veto { call, order, participants, .. }) = Message::parse(data) else { return };
         let is_waiting = self.decided < call && call <= bounds.last_call && is_between(order, self.passed, bounds);
-        if is_waiting && self.is_among(participants) {
-            self.keep_veto(call, data);
+        let is_known = self.vetoes.iter().any(|veto| veto.call == call);
+        if is_waiting && !is_known && self.is_among(participants) && !self.keep_veto(call, data) {
+            self.lost_veto = self.lost_veto.max(order);
         }
     }
 

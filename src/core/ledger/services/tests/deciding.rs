@@ -290,3 +290,34 @@ fn a_service_that_has_applied_a_call_under_an_earlier_release_is_left_out_of_it(
     assert_eq!((bench.notes(1), bench.ledger.standing(id(1)).unwrap().skipped), (vec![Note::Skipped(0, 1)], 1));
     assert_eq!([1, 2].map(|service| bench.told(service)), [(1, 0, 0), (1, 5, 1)]);
 }
+
+#[test]
+fn a_skip_ends_before_a_vetoed_call() {
+    let mut bench = Bench::new();
+    let [_, b, c] = [(); 3].map(|()| bench.call(&[1]));
+    bench.start(&[1]);
+    bench.say(1, b.veto(2));
+    bench.say(1, Message::Skip { decided: 0, through: 3, order: c.order });
+    assert_eq!(
+        (bench.notes(1)[0], causes(&bench, 1)),
+        (Note::Skipped(0, 1), vec![(2, 1, FailureCause::Reason("vetoed"))])
+    );
+    bench.say(1, Message::Skip { decided: 2, through: 3, order: c.order });
+    assert_eq!((bench.told(1), bench.notes(1)), ((3, 0, 0), vec![Note::Skipped(2, 3)]));
+}
+
+#[test]
+fn a_skipped_call_fails_at_a_service_whose_veto_has_found_no_room() {
+    let mut bench = Bench::new();
+    let local = bench.call(&[2]);
+    let failed = [(); VETOES_MAX + 1].map(|()| bench.call(&[1, 2]));
+    let separate = bench.call(&[1, 2]);
+    bench.start(&[1, 2]);
+    bench.say(1, Message::Skip { decided: 0, through: failed.len() as u64 + 1, order: separate.order });
+    for (position, call) in (2..).zip(&failed) {
+        bench.say(2, call.veto(position));
+    }
+    bench.vote(2, &[local.yes(1)]);
+    bench.vote(2, &[Entry { is_kept: false, ..failed[VETOES_MAX].yes(2) }, separate.yes(4)]);
+    assert_eq!(bench.told(2), (failed.len() as u64 + 2, 1 + 4, 0));
+}
