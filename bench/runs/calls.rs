@@ -10,7 +10,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
-    Ask, Bookmark, Client, Commit, Connector, CursorId, Kept, NodeId, Options, OrderNo, Record, Span, Store, StoreError, StoredId, TxId,
+    Ask, Bookmark, Client, Commit, Connector, CursorId, Kept, NodeId, Options, OrderNo, Record, Span, Store,
+    StoreError, StoredId, TxId,
 };
 use ordain_keys::{Identity, read_cluster};
 use ordain_os::clock;

@@ -41,8 +41,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let python = tempfile::tempdir()?;
     install_python(python.path(), args.wheel.as_deref())?;
     let cases = measure(args, python.path(), args.rounds(1, 3))?;
-    let cases =
-        cases.iter().map(|case| json!({"name": case.name, "runs": spreads(&case.rounds)}));
+    let cases = cases.iter().map(|case| json!({"name": case.name, "runs": spreads(&case.rounds)}));
     let metrics = Map::from_iter([("cases".to_owned(), cases.collect())]);
     Ok(Found { engine: "auto".to_owned(), waiting: "park", floor: json!("two-phase commit"), metrics })
 }

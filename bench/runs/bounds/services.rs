@@ -4,9 +4,7 @@
 //! were taken for a fault would wait for that peer, and then for its vote. Calls of both kinds take turns.
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ordain::{
-    Call, CallError, Client, Connector, CursorId, NodeId, Options, OutcomeError, Service, Span, TxId,
-};
+use ordain::{Call, CallError, Client, Connector, CursorId, NodeId, Options, OutcomeError, Service, Span, TxId};
 use ordain_os::clock;
 
 use super::table::Limit::{MostPlus, MostTimes};

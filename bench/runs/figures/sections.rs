@@ -413,12 +413,10 @@ fn postgres(run: &Run<'_>) -> Text {
 fn together(run: &Run<'_>) -> Text {
     check_databases_disk(run)?;
     let cases = together::measure(run.args, run.python, run.rounds)?;
-    let row_of = |case: &together::Case, metrics: [&str; 2]| {
-        row(&case.name, &case.rounds, &metrics.map(|name| (name, 1.0)))
-    };
+    let row_of =
+        |case: &together::Case, metrics: [&str; 2]| row(&case.name, &case.rounds, &metrics.map(|name| (name, 1.0)));
     let rows = cases.iter().map(|case| row_of(case, ["sqlite_per_s", "postgres_per_s"]));
-    let rates =
-        table("workload | calls per second with SQLite | calls per second with PostgreSQL", rows)?;
+    let rates = table("workload | calls per second with SQLite | calls per second with PostgreSQL", rows)?;
     let compared = cases.iter().filter(|case| case.rounds.iter().any(|round| round.contains_key("two_phase_per_s")));
     let rows = compared.map(|case| row_of(case, ["two_phase_per_s", "times_two_phase"]));
     let head = "workload on PostgreSQL | transfers per second with two-phase commit | Ordain's relative throughput";

@@ -9,6 +9,7 @@
 //! | `ids` | recognises a repeated id |
 //! | `position` | what a store knows of its service's decisions |
 //! | `stop` | why a replica cannot go on |
+//! | `old_votes` | follows the votes of earlier releases |
 #![expect(clippy::missing_errors_doc, reason = "an internal crate, whose public items have that section")]
 
 mod call;

@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
-    Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, Kept, NodeId, Options, OrderNo, Record, SendError,
-    ServeError, Span, Store, StoreError, StoredId,
+    Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, Kept, NodeId, Options, OrderNo, Record,
+    SendError, ServeError, Span, Store, StoreError, StoredId,
 };
 
 use crate::support::data::failure;

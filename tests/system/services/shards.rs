@@ -107,7 +107,8 @@ fn a_participant_needs_a_role_beside_a_service_and_an_observer_has_no_say() {
     let _one = run(open(&cluster, ONE, "a", &disk).together(&BOTH).unwrap(), deposit);
     await_service(&cluster, ONE);
     let options = Options { timeout: Span::secs(2), ..Options::default() };
-    let told = Connector::from(servers(&cluster, "alice")).connect(options).unwrap().send(tx_id(1), &[ONE, THREE], b"5");
+    let told =
+        Connector::from(servers(&cluster, "alice")).connect(options).unwrap().send(tx_id(1), &[ONE, THREE], b"5");
     assert!(matches!(told, Err(SendError::NoRole(THREE))), "{told:?}");
 
     expect(&cluster, "participant observe 3", 0, "observer");
@@ -127,7 +128,10 @@ fn a_call_that_names_a_service_outside_the_list_is_declined_everywhere() {
     let _one = run(open(&cluster, ONE, "a", &disks[0]).together(&BOTH).unwrap(), deposit);
     let _three = run(open(&cluster, THREE, "a", &disks[1]), deposit);
     let told = connect(&cluster, "alice").call(tx_id(1), &[ONE, THREE], b"5");
-    assert!(matches!(&told, Err(CallError::Outcome(OutcomeError::Declined(text))) if text.contains("service 3")), "{told:?}");
+    assert!(
+        matches!(&told, Err(CallError::Outcome(OutcomeError::Declined(text))) if text.contains("service 3")),
+        "{told:?}"
+    );
     assert_eq!(disks.each_ref().map(|disk| disk.balance_after(1)), [0, 0]);
 }
 
@@ -187,7 +191,10 @@ fn a_declined_call_does_not_wait_for_a_dead_shard() {
     let _one = run(open(&cluster, ONE, "a", &Disk::default()), |_, _| Err(Failure::Declined("retired".to_owned())));
     for (number, participants) in [(1, BOTH), (2, [TWO, ONE])] {
         let told = connect(&cluster, "alice").call(tx_id(number), &participants, b"5");
-        assert!(matches!(&told, Err(CallError::Outcome(OutcomeError::Declined(text))) if text == "retired"), "{told:?}");
+        assert!(
+            matches!(&told, Err(CallError::Outcome(OutcomeError::Declined(text))) if text == "retired"),
+            "{told:?}"
+        );
     }
 }
 

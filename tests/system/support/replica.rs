@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
 use ordain::{
-    Ask, Bookmark, Call, Commit, Connector, CursorId, Failure, Kept, NodeId, OrderNo, Record, ServeError, Service, Span,
-    Store, StoreError, StoredId, TxId,
+    Ask, Bookmark, Call, Commit, Connector, CursorId, Failure, Kept, NodeId, OrderNo, Record, ServeError, Service,
+    Span, Store, StoreError, StoredId, TxId,
 };
 
 use crate::support::data::{connect, registry_at, servers};

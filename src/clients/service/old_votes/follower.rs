@@ -164,10 +164,10 @@ impl Follower {
         self.calls = Some(batch);
     }
 
-    /// What is committed.
+    /// A restart needs the calls and the messages after these.
     #[must_use]
-    pub const fn stored(&self) -> &OldPosition {
-        &self.stored
+    pub const fn needs_after(&self) -> (ParticipantSeq, ParticipantSeq) {
+        (self.resume.at.voted, self.resume.at.read)
     }
 
     /// The vetoes that it has found since it was last asked.

@@ -4,10 +4,11 @@
 //! the first that it can use. That works for any copy of a store, however old, whose votes the servers still have.
 use ordain_session::shared::batch::{Batch, Transaction};
 use ordain_types::{NodeId, ParticipantSeq};
-use ordain_wire::data::voting::{self, Standing};
+use ordain_wire::data::voting::Standing;
 
 use super::message::{Checkpoint, Message, ends_old_votes};
 use super::stored::OldPosition;
+use crate::decision_in;
 use crate::position::VotePosition;
 use crate::stop::Stop;
 
@@ -83,8 +84,7 @@ impl Search {
             if self.began_after.get() > 0 {
                 return Ok(Found::TooLate);
             }
-            if let Some(voting::Message::Decision(decision)) = voting::Message::parse(transaction.data)
-                && transaction.sender.unwrap_or_default().get() == 0
+            if let Some(decision) = decision_in(&transaction)
                 && (decision.standing.decided > 0 || transaction.seq > self.last)
             {
                 return self.judge_by(decision.standing, retained_after, ended_after);
