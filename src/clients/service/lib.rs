@@ -8,6 +8,7 @@
 //! | `run` | runs the user's function once |
 //! | `ids` | recognises a repeated id |
 //! | `position` | what a store knows of its service's decisions |
+//! | `sql` | with the feature of that name: the store on an SQL connection |
 //! | `stop` | why a replica cannot go on |
 //! | `old_votes` | follows the votes of earlier releases |
 #![expect(clippy::missing_errors_doc, reason = "an internal crate, whose public items have that section")]
@@ -19,6 +20,8 @@ mod position;
 mod record;
 mod replica;
 mod run;
+#[cfg(any(test, feature = "sql"))]
+pub mod sql;
 mod stop;
 mod store;
 

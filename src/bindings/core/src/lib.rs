@@ -14,8 +14,9 @@ pub use arguments::{ClientOptions, Query, Request, behind, cursor_id, cursor_opt
 pub use error::{Code, Error, Fact, Result};
 pub use guarded::{Guarded, catch};
 pub use ordain;
-pub use ordain_client::{Verdicts, WaitFor, split_results};
+pub use ordain_client::{WaitFor, split_results};
 pub use ordain_os::poll::interruptible;
+pub use ordain_service::{Received, Verdicts};
 pub use process::{ProcessLocal, Reopening};
 
 use ordain::{Batch, Client, Span, Subscription};

@@ -28,7 +28,7 @@ class Transfer {
         }
     }
 
-    static byte[] transfer(long shard, Connection db, Service.Call call) throws SQLException {
+    static byte[] transfer(Connection db, Service.Call call) throws SQLException {
         long[] words = numbers(new String(call.data()));
         long payer = words[0];
         long payee = words[1];
@@ -37,10 +37,10 @@ class Transfer {
         if (amount <= 0 || !Arrays.equals(named, shardsOf(words))) {
             throw new IllegalArgumentException("bad request");
         }
-        if (shard == shardOf(payer) && !add(db, payer, -amount)) {
+        if (call.participant() == shardOf(payer) && !add(db, payer, -amount)) {
             throw new DeclinedException("no funds");
         }
-        if (shard == shardOf(payee)) {
+        if (call.participant() == shardOf(payee)) {
             add(db, payee, amount);
         }
         return "paid".getBytes();
@@ -76,8 +76,7 @@ class Transfer {
                     sql.execute("PRAGMA journal_mode = WAL");
                     sql.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)");
                 }
-                var options = new Service.Options().withTogether(1, 2).withSpeculate(true);
-                Service.serve(config, shard, args[2], db, (open, call) -> transfer(shard, open, call), options);
+                Service.serve(config, shard, args[2], db, Transfer::transfer);
             }
         } else if (args.length == 1 && args[0].equals("pay")) {
             try (var client = Client.connectInOrder(config.withTimeout(Duration.ofMinutes(2)))) {

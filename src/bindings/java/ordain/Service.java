@@ -31,7 +31,7 @@ public final class Service {
     @FunctionalInterface
     public interface Function {
         /**
-         * Returns up to 1,024 bytes; null stands for none. To say no, it throws {@link DeclinedException}. Any other
+         * Returns up to 64,000 bytes; null stands for none. To say no, it throws {@link DeclinedException}. Any other
          * exception gives its caller {@link ErrorCode#FAILED}. Either way its effects are undone. A replica whose
          * database fails, or that differs from its peers, stops. Its statements are closed when it ends.
          */
@@ -44,14 +44,16 @@ public final class Service {
         private static final int READ = 1;
 
         private final Transaction transaction;
+        private final long participant;
         /** The address of the native verdicts while the function runs, and then 0. */
         private long verdicts;
         /** Null for a replica's call. */
         private final ByHand byHand;
         private byte[] given;
 
-        Call(Transaction transaction, long verdicts, ByHand byHand) {
+        Call(Transaction transaction, long participant, long verdicts, ByHand byHand) {
             this.transaction = transaction;
+            this.participant = participant;
             this.verdicts = verdicts;
             this.byHand = byHand;
         }
@@ -72,37 +74,28 @@ public final class Service {
             if (transaction.parts().isEmpty()) {
                 throw OrdainException.argument("a call needs at least one participant");
             }
-            return new Call(transaction, 0, new ByHand(transaction.parts().get(0).id(), new int[0], Map.of()));
+            return new Call(transaction, transaction.parts().get(0).id(), 0, new ByHand(Map.of()));
         }
 
         /** A copy of a call made by hand, which runs at this one of its participants. */
         public Call at(long participant) {
-            return new Call(transaction, 0, new ByHand(participant, madeByHand().together(), byHand.received()));
+            return new Call(transaction, participant, 0, madeByHand());
         }
 
-        /**
-         * A copy of a call made by hand, for a replica with this list in {@link Options#withTogether}. Shards that
-         * commit together have stricter rules for their verdicts, and the call then refuses what a replica would.
-         */
-        public Call withTogether(long... shards) {
-            int[] ids = Arrays.stream(shards).mapToInt(Codec::participant).toArray();
-            return new Call(transaction, 0, new ByHand(madeByHand().own(), ids, byHand.received()));
-        }
-
-        /** A copy of a call made by hand, which has another participant's verdict. */
+        /** A copy of a call made by hand, which has an earlier participant's verdict. */
         public Call withVerdict(long participant, byte[] verdict) {
-            return with(participant, new Encoder().number(ByHand.VERDICT).bytes(verdict));
+            return with(participant, new Encoder().number(ByHand.GIVEN).bytes(verdict));
         }
 
-        /** A copy of a call made by hand, in which another participant has failed without a verdict. */
-        public Call withFailure(long participant, String reason) {
-            return with(participant, new Encoder().number(ByHand.FAILURE).text(reason));
+        /** A copy of a call made by hand, in which an earlier participant gives no verdict. */
+        public Call withoutVerdict(long participant) {
+            return with(participant, new Encoder().number(ByHand.ABSENT));
         }
 
-        private Call with(long participant, Encoder outcome) {
+        private Call with(long giver, Encoder verdict) {
             Map<Long, byte[]> received = new HashMap<>(madeByHand().received());
-            received.put(participant, outcome.toBytes());
-            return new Call(transaction, 0, new ByHand(byHand.own(), byHand.together(), received));
+            received.put(giver, verdict.toBytes());
+            return new Call(transaction, participant, 0, new ByHand(received));
         }
 
         private ByHand madeByHand() {
@@ -122,14 +115,19 @@ public final class Service {
             return transaction;
         }
 
+        /** The service, or shard, whose function is running. */
+        public long participant() {
+            return participant;
+        }
+
         /** The transaction's data. */
         public byte[] data() {
             return transaction.data();
         }
 
         /**
-         * Passes up to 800 bytes to the shards that commit together with this one, and that the call names after it.
-         * They get it only if the function returns. docs/reference/verdicts.md covers shards that commit separately.
+         * Passes up to 8,192 bytes to the shards that the call names after this one. They get it only if the function
+         * returns.
          */
         public synchronized void giveVerdict(byte[] verdict) {
             ask(new Encoder().number(GIVE).bytes(verdict));
@@ -138,7 +136,7 @@ public final class Service {
 
         /**
          * The verdict of a shard that the call names before this one. If it has yet to come, the function is undone,
-         * and runs again then. Throws {@link ErrorCode#FAILED} if there is none.
+         * and runs again then. Throws {@link ErrorCode#FAILED} if that shard has not called {@link #giveVerdict}.
          */
         public byte[] verdictOf(long participant) {
             ByteBuffer verdict = ask(new Encoder().number(READ).number(Codec.participant(participant)));
@@ -156,7 +154,7 @@ public final class Service {
             byte[] request = encoded.toBytes();
             if (byHand != null) {
                 // The native library keeps nothing of such a call, so it is told the earlier verdict again.
-                Encoder input = byHand.encode(transaction.parts());
+                Encoder input = byHand.encode(participant, transaction.parts());
                 if (given != null) {
                     input.number(GIVE).bytes(given);
                 }
@@ -173,20 +171,16 @@ public final class Service {
         }
     }
 
-    /** Where a call made by hand runs, its replica's list of shards, and the others' encoded verdicts and failures. */
-    private record ByHand(long own, int[] together, Map<Long, byte[]> received) {
+    /** The encoded verdicts that a call made by hand has received. */
+    private record ByHand(Map<Long, byte[]> received) {
         static final int OPERATION = 73;
-        static final int VERDICT = 0;
-        static final int FAILURE = 1;
+        static final int GIVEN = 0;
+        static final int ABSENT = 1;
 
-        Encoder encode(List<Part> parts) {
+        Encoder encode(long own, List<Part> parts) {
             Encoder out = new Encoder().number(Codec.participant(own)).number(parts.size());
             for (Part part : parts) {
                 out.number(Codec.participant(part.id()));
-            }
-            out.number(together.length);
-            for (int shard : together) {
-                out.number(shard);
             }
             out.number(received.size());
             for (var other : received.entrySet()) {
@@ -210,57 +204,61 @@ public final class Service {
         /** -1 stands for the default. */
         private final long keepResultsNs;
         private final int[] together;
-        private final long togetherSinceNs;
+        /** -1 stands for none. */
+        private final long voteTimeoutNs;
         private final long trustThrough;
         private final boolean speculate;
         private final String behind;
 
         /** The defaults. */
         public Options() {
-            this(-1, new int[0], 0, 0, false, null);
+            this(-1, new int[0], -1, 0, true, null);
         }
 
-        private Options(long keepResultsNs, int[] together, long togetherSinceNs, long trustThrough, boolean speculate,
+        private Options(long keepResultsNs, int[] together, long voteTimeoutNs, long trustThrough, boolean speculate,
                 String behind) {
             this.keepResultsNs = keepResultsNs;
             this.together = together;
-            this.togetherSinceNs = togetherSinceNs;
+            this.voteTimeoutNs = voteTimeoutNs;
             this.trustThrough = trustThrough;
             this.speculate = speculate;
             this.behind = behind;
         }
 
-        /** How long results are stored. The default is seven days. */
+        /** How long results are stored. The default is seven days. Ids are stored for good. */
         public Options withKeepResults(Duration keepResults) {
             long nanos = Codec.nanos("keepResults", keepResults);
-            return new Options(nanos, together, togetherSinceNs, trustThrough, speculate, behind);
+            return new Options(nanos, together, voteTimeoutNs, trustThrough, speculate, behind);
         }
 
-        /** Shards, this one among them, at which a call succeeds at all or at none. All need the same list. */
+        /** An optional guard: shards, this one among them. A call that names any other service is declined. */
         public Options withTogether(long... shards) {
             int[] ids = Arrays.stream(shards).mapToInt(Codec::participant).toArray();
-            return new Options(keepResultsNs, ids, togetherSinceNs, trustThrough, speculate, behind);
+            return new Options(keepResultsNs, ids, voteTimeoutNs, trustThrough, speculate, behind);
         }
 
-        /** For shards that have applied calls before: the timestamp from which they commit together. */
-        public Options withTogetherSinceNs(long timestamp) {
-            OrdainException.within("togetherSinceNs", timestamp, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, timestamp, trustThrough, speculate, behind);
+        /**
+         * Fails a call that names a shard at which no replica has listened for this long. Nothing is applied then. By
+         * default the call waits for that shard, and so do this shard's later calls.
+         */
+        public Options withVoteTimeout(Duration timeout) {
+            long nanos = Codec.nanos("voteTimeout", timeout);
+            return new Options(keepResultsNs, together, nanos, trustThrough, speculate, behind);
         }
 
         /** An order number up to which this replica's results are not compared. The database keeps it. */
         public Options withTrustThrough(long order) {
             OrdainException.within("trustThrough", order, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, togetherSinceNs, order, speculate, behind);
+            return new Options(keepResultsNs, together, voteTimeoutNs, order, speculate, behind);
         }
 
         /**
-         * Lets shards that commit together run many calls before they vote, which is several times as fast. The
-         * function may then see the effects of calls that another shard will decline. Such a run never counts, but it
-         * must end.
+         * By default a replica runs many calls before the other shards have voted, so the function may see the effects
+         * of calls that another shard will decline. Such a run never counts, but it must end. With false, the replica
+         * waits for the decision on each call to several shards, which is much slower.
          */
         public Options withSpeculate(boolean isOn) {
-            return new Options(keepResultsNs, together, togetherSinceNs, trustThrough, isOn, behind);
+            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, isOn, behind);
         }
 
         /**
@@ -268,13 +266,13 @@ public final class Service {
          * standby. Remove the option after the failover. The default is null, for none.
          */
         public Options withBehind(String standby) {
-            return new Options(keepResultsNs, together, togetherSinceNs, trustThrough, speculate, standby);
+            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, speculate, standby);
         }
 
         private ByteBuffer encode() {
             ByteBuffer standby = Codec.optionalText(behind).flip();
             ByteBuffer out = ByteBuffer.allocate(32 + standby.limit() + 4 * together.length);
-            out.putLong(keepResultsNs).putLong(togetherSinceNs).putLong(trustThrough);
+            out.putLong(keepResultsNs).putLong(voteTimeoutNs).putLong(trustThrough);
             out.putInt(speculate ? 1 : 0).put(standby).putInt(together.length);
             for (int id : together) {
                 out.putInt(id);
@@ -296,7 +294,8 @@ public final class Service {
 
     /**
      * Runs one replica of a participant until this thread is interrupted, or an exception says why it cannot go on. It
-     * turns the connection's autocommit off. {@code replica} is this replica's name.
+     * turns the connection's autocommit off. {@code replica} is this replica's name. A call that names several services
+     * succeeds at all of them or at none.
      */
     public static void serve(
             Config config, long participant, String replica, Connection db, Function function, Options options) {
@@ -443,9 +442,10 @@ public final class Service {
                     return returned();
                 case APPLY:
                     Transaction transaction = Codec.batch(input).transactions().get(0);
+                    long participant = Integer.toUnsignedLong(input.getInt());
                     long verdicts = input.getLong();
                     boolean logsFailure = input.getInt() == 1;
-                    return apply(new Call(transaction, verdicts, null), logsFailure);
+                    return apply(new Call(transaction, participant, verdicts, null), logsFailure);
                 case GOES_ON:
                     cause = null;
                     return returned().number(Thread.currentThread().isInterrupted() ? 0 : 1);

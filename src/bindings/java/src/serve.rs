@@ -5,13 +5,12 @@
 use std::path::Path;
 
 use jni_sys::{JNIEnv, jobject, jvalue};
-use ordain_binding::Verdicts;
-use ordain_binding::ordain::{NodeId, OrderNo, Span, Timestamp, Transaction};
+use ordain_binding::ordain::{NodeId, OrderNo, Span, Transaction};
 use ordain_binding::serve::{
-    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of,
+    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of, warn,
 };
 use ordain_binding::shared::connector;
-use ordain_binding::{Error, Result};
+use ordain_binding::{Error, Received, Result, Verdicts};
 
 use crate::arrays::{bytes_of, new_array};
 use crate::codec::{Input, Output};
@@ -33,9 +32,9 @@ const SYSTEM: u32 = 3;
 const DECLINED: u32 = 5;
 /// What `ordain.Service.Call` does with a verdict, if it does not read one.
 const GIVE: u32 = 0;
-/// The operation for the verdicts of a call made by hand, and its mark for a participant that has failed.
+/// The operation for the verdicts of a call made by hand, and its mark for a participant that gives none.
 pub(crate) const VERDICT_BY_HAND: i32 = 73;
-const FAILURE: u32 = 1;
+const ABSENT: u32 = 1;
 
 /// It lives within one native call, on that call's thread.
 pub(crate) struct JavaHost {
@@ -121,7 +120,7 @@ impl JavaHost {
             participant: input.u32()?,
             replica: input.text()?.into(),
             keep_results: input.optional()?.map(Span::new),
-            together_since: Timestamp::new(input.u64()?),
+            vote_timeout: input.optional()?.map(Span::new),
             trust_through: OrderNo::new(input.u64()?),
             speculate: input.u32()? == 1,
             behind: input.optional_text()?,
@@ -146,17 +145,16 @@ pub(crate) fn verdict(verdicts: &mut Verdicts, input: &mut Input<'_>, out: &mut 
 pub(crate) fn verdict_by_hand(input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     let own = input.participant()?;
     let participants = read_participants(input)?;
-    let together = read_participants(input)?;
     let mut received = Vec::new();
     for _ in 0..input.u32()? {
         let participant = input.participant()?;
-        let outcome = match input.u32()? {
-            FAILURE => Err(input.text()?.to_owned()),
-            _ => Ok(input.bytes()?.to_vec()),
+        let verdict = match input.u32()? {
+            ABSENT => Received::Absent,
+            _ => Received::Given(input.bytes()?.to_vec()),
         };
-        received.push((participant, outcome));
+        received.push((participant, verdict));
     }
-    let mut verdicts = Verdicts::by_hand(own, participants, &together, received).map_err(Error::argument)?;
+    let mut verdicts = Verdicts::by_hand(own, participants, received).map_err(Error::argument)?;
     while input.has_more() {
         verdict(&mut verdicts, input, out)?;
     }
@@ -218,6 +216,7 @@ impl Host for JavaHost {
         let mut request = request(APPLY);
         request.batch_head(transaction.bookmark(), 1);
         request.transaction(transaction);
+        request.u32(verdicts.participant().get());
         request.u64(std::ptr::from_mut(verdicts).expose_provenance() as u64);
         request.u32((on_failure == OnFailure::Log).into());
         self.step(request, |input| Ok(input.bytes()?.to_vec()))
@@ -231,7 +230,11 @@ impl Host for JavaHost {
         })
     }
 
-    fn goes_on(&mut self) -> Result<bool> {
-        Ok(self.step(request(GOES_ON), |input| Ok(input.u32()? == 1))?)
+    fn goes_on(&mut self) -> Sql<bool> {
+        self.step(request(GOES_ON), |input| Ok(input.u32()? == 1))
+    }
+
+    fn warn(&mut self, text: &str) {
+        warn(text);
     }
 }

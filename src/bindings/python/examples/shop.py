@@ -4,7 +4,6 @@ import json
 import os
 import sqlite3
 import sys
-from functools import partial
 
 import ordain
 
@@ -31,11 +30,11 @@ def charge(db: sqlite3.Cursor, customer: str, price: int) -> int:
     return balance
 
 
-def buy(shard: int, db: sqlite3.Cursor, call: ordain.Call) -> bytes:
+def buy(db: sqlite3.Cursor, call: ordain.Call) -> bytes:
     if [part.id for part in call.parts] != [SEATS, WALLETS]:
         raise ordain.Declined("bad_participants")
     order = json.loads(call.data)
-    if shard == SEATS:
+    if call.participant == SEATS:
         price = reserve(db, order["seat"], order["customer"])
         if price is None:
             raise ordain.Declined("sold_out")
@@ -61,8 +60,7 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(TABLES[int(shard)])
-        function = partial(buy, int(shard))
-        ordain.serve(*CLUSTER, int(shard), db, function, replica=name, together=[SEATS, WALLETS], speculate=True)
+        ordain.serve(*CLUSTER, int(shard), db, buy, replica=name)
     case ["buy"]:
         with ordain.Client(*CLUSTER, timeout=120) as client:
             for customer, seat in map(str.split, sys.stdin):

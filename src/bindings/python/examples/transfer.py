@@ -3,7 +3,6 @@
 import os
 import sqlite3
 import sys
-from functools import partial
 
 import ordain
 
@@ -21,13 +20,13 @@ def add(db: sqlite3.Cursor, account: int, amount: int) -> bool:
     return db.execute(update, (amount, account, amount)).rowcount == 1
 
 
-def transfer(shard: int, db: sqlite3.Cursor, call: ordain.Call) -> bytes:
+def transfer(db: sqlite3.Cursor, call: ordain.Call) -> bytes:
     payer, payee, amount = map(int, call.data.split())
     if amount <= 0 or {shard_of(payer), shard_of(payee)} != {part.id for part in call.parts}:
         raise ValueError("bad request")
-    if shard == shard_of(payer) and not add(db, payer, -amount):
+    if call.participant == shard_of(payer) and not add(db, payer, -amount):
         raise ordain.Declined("no funds")
-    if shard == shard_of(payee):
+    if call.participant == shard_of(payee):
         add(db, payee, amount)
     return b"paid"
 
@@ -42,8 +41,7 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)")
-        function = partial(transfer, int(shard))
-        ordain.serve(*CLUSTER, int(shard), db, function, replica=name, together=[1, 2], speculate=True)
+        ordain.serve(*CLUSTER, int(shard), db, transfer, replica=name)
     case ["pay"]:
         with ordain.Client(*CLUSTER, timeout=120) as client:
             for reply in client.call_many(request(client, line) for line in sys.stdin):

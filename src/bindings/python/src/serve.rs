@@ -1,12 +1,12 @@
 //! `_serve`: runs a replica on the host that `ordain._serve` makes of a connection and a function.
 use std::path::PathBuf;
 
-use ordain_binding::ordain::{self, NodeId, OrderNo, Timestamp};
+use ordain_binding::ordain::{self, NodeId, OrderNo};
 use ordain_binding::serve::{
     Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, give_verdict, is_about_rows,
-    serve, verdict_of,
+    serve, verdict_of, warn,
 };
-use ordain_binding::{Error, Result};
+use ordain_binding::{Error, Received};
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -25,23 +25,26 @@ impl Verdicts {
     fn by_hand(
         own: &Bound<'_, PyAny>,
         participants: Vec<Bound<'_, PyAny>>,
-        together: Vec<Bound<'_, PyAny>>,
         verdicts: &Bound<'_, PyDict>,
     ) -> PyResult<Self> {
         let participants = participants.iter().map(participant_id).collect::<PyResult<_>>()?;
         let mut received = Vec::new();
         for (participant, verdict) in verdicts {
-            let verdict = if verdict.is_instance_of::<PyException>() {
-                Err(verdict.to_string())
+            let verdict = if verdict.is_none() {
+                Received::Absent
             } else {
                 let bytes = verdict.cast::<PyBytes>();
-                let bytes = bytes.map_err(|_| wrong_type(&verdict, "a verdict", "bytes or an exception"))?;
-                Ok(bytes.as_bytes().to_vec())
+                let bytes = bytes.map_err(|_| wrong_type(&verdict, "a verdict", "bytes or None"))?;
+                Received::Given(bytes.as_bytes().to_vec())
             };
             received.push((participant_id(&participant)?, verdict));
         }
-        let made = ordain_binding::Verdicts::by_hand(participant_id(own)?, participants, &shards(&together)?, received);
+        let made = ordain_binding::Verdicts::by_hand(participant_id(own)?, participants, received);
         or_raise(own.py(), made.map_err(Error::argument)).map(Self)
+    }
+
+    fn participant(&self) -> u32 {
+        self.0.participant().get()
     }
 
     fn give(&mut self, py: Python<'_>, verdict: &[u8]) -> PyResult<()> {
@@ -152,8 +155,8 @@ impl Host for PyHost {
         })
     }
 
-    fn run_savepoint_command(&mut self, sql: &str) -> Sql<()> {
-        self.call(|host| host.call_method1(intern!(host.py(), "run_savepoint_command"), (sql,)).map(drop))
+    fn run_command(&mut self, sql: &str) -> Sql<()> {
+        self.call(|host| host.call_method1(intern!(host.py(), "run_command"), (sql,)).map(drop))
     }
 
     fn commit(&mut self) -> Sql<()> {
@@ -192,9 +195,14 @@ impl Host for PyHost {
         self.call(|host| host.call_method1(intern!(host.py(), "allow_prepared"), (is_allowed,)).map(drop))
     }
 
-    fn goes_on(&mut self) -> Result<bool> {
-        check_signals()?;
-        Ok(self.call(|host| host.call_method0(intern!(host.py(), "goes_on"))?.extract())?)
+    fn goes_on(&mut self) -> Sql<bool> {
+        // `blocking` raises what the signal's handler has raised.
+        check_signals().map_err(|interrupted| Exception::new(interrupted, vec![Cause::Fatal]))?;
+        self.call(|host| host.call_method0(intern!(host.py(), "goes_on"))?.extract())
+    }
+
+    fn warn(&mut self, text: &str) {
+        warn(text);
     }
 }
 
@@ -212,9 +220,9 @@ pub(crate) fn _serve(
     replica: String,
     keep_results: Option<f64>,
     together: Vec<Bound<'_, PyAny>>,
-    together_since_ns: &Bound<'_, PyAny>,
     trust_through: &Bound<'_, PyAny>,
     speculate: bool,
+    vote_timeout: Option<f64>,
     behind: Option<String>,
     host: Py<PyAny>,
 ) -> PyResult<()> {
@@ -224,9 +232,9 @@ pub(crate) fn _serve(
         replica,
         keep_results: keep_results.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?,
         together: shards(&together)?,
-        together_since: Timestamp::new(number(together_since_ns, "together_since_ns")?),
         trust_through: OrderNo::new(number(trust_through, "trust_through")?),
         speculate,
+        vote_timeout: vote_timeout.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?,
         behind,
     };
     let connector = connector(servers, &key, None)?;

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ordain::{Connector, FreshReader, NodeId, Span};
 use ordain_client::{FreshStep, FreshWait};
+use ordain_service::sql::{OPEN, Row, columns};
 
-use super::host::{Row, columns};
-use super::tables::OPEN;
+use super::store_error;
 use crate::error::{Code, Error, Result};
 
 /// The longest sleep, so that the language notices signals, and the wait a closed client.
@@ -154,7 +154,7 @@ impl SqlWait {
 
     fn on_inspection(&mut self, row: Row) -> Result<()> {
         // `progress` and `state` are "1" if the tables `ordain_progress` and `ordain_state` exist.
-        let [isolation, progress, state] = columns(row)?;
+        let [isolation, progress, state] = columns(row).map_err(store_error)?;
         // The snapshot may happen to be fresh. To accept it then would give a program that fails only under load.
         if self.is_in_transaction && matches!(isolation.as_str(), "repeatable read" | "serializable") {
             return Err(Error::argument(format_args!(
@@ -175,7 +175,7 @@ impl SqlWait {
         let own = self.service.get().to_string();
         let mut other = None;
         for row in rows {
-            let [participant, bookmark] = columns(row)?;
+            let [participant, bookmark] = columns(row).map_err(store_error)?;
             if participant == own {
                 return self.on_bookmark(&bookmark);
             }

@@ -1,47 +1,24 @@
 //! `serve` for the languages whose store is an SQL connection. Each call behaves as a database transaction of its own.
 //!
-//! | file | job |
-//! |---|---|
-//! | `mod` | the options, the loop, and warnings about the schema |
-//! | `host` | what a language provides |
-//! | `faults` | which exceptions stop a replica |
-//! | `store` | when transactions begin and end |
-//! | `streak` | when calls run without a savepoint each |
-//! | `tables`, `rows` | the library's tables; statements for many of their rows |
-//! | `keys`, `filter` | for SQLite: how an id is found in those tables |
-//! | `fresh` | how another connection waits until they are up to date |
-//! | `dialect`, `sqlite`, `postgres` | what differs between databases |
-//! | `own_commits` | why a call cannot share its commit |
-//! | `statements` | for PostgreSQL: what a statement may leave besides rows |
+//! This file has the options, the loop, and warnings about the schema. `fresh` lets another connection wait until the
+//! tables are up to date. The store itself is [`ordain_service::sql`].
 
-mod dialect;
-mod faults;
-mod filter;
 mod fresh;
-mod host;
-mod keys;
-mod own_commits;
-mod postgres;
-mod rows;
-mod sqlite;
-mod statements;
-mod store;
-mod streak;
-mod tables;
 
 use ordain_os::clock;
 use std::collections::BTreeSet;
 use std::io::Write as _;
 
-use ordain::{Connector, CursorId, NodeId, OrderNo, Span, Timestamp};
+use ordain::{Connector, CursorId, NodeId, OrderNo, Span};
+pub use ordain_service::sql::{
+    Cause, Exception, Host, OnFailure, Row, Sql, Statement, Statements, Value, is_about_rows,
+};
+use ordain_service::sql::{OpenError, SqlStore};
+use ordain_service::{VerdictError, Verdicts};
 use ordain_types::LocalTime;
 
-pub use self::faults::{Cause, Exception};
 pub use self::fresh::{FreshReads, ReadersConnection, SqlStep, SqlWait};
-pub use self::host::{Host, OnFailure, Row, Sql, Statement, Value, give_verdict, verdict_of};
-pub use self::statements::{Statements, is_about_rows};
-use self::store::SqlStore;
-use crate::error::{Error, Result};
+use crate::error::{Code, Error, Result};
 use crate::shared::warnings;
 
 /// How often an idle replica asks whether it goes on.
@@ -59,14 +36,14 @@ pub struct Options {
     pub replica: String,
     /// `None` for the default.
     pub keep_results: Option<Span>,
-    /// The shards that commit together; empty if there are none.
+    /// The only services that a call may name beside this one; empty for any.
     pub together: Vec<NodeId>,
-    /// The timestamp from which they do.
-    pub together_since: Timestamp,
     /// The last call whose result is not compared.
     pub trust_through: OrderNo,
-    /// Whether the shards that commit together vote on many calls at once.
+    /// Whether a vote may go on after a call to several shards.
     pub speculate: bool,
+    /// How long another shard may be without a replica before its calls fail; `None` for ever.
+    pub vote_timeout: Option<Span>,
     /// The name of the standby to stay behind.
     pub behind: Option<String>,
 }
@@ -111,7 +88,37 @@ pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> R
     let rolled_back = host.rollback();
     // If both have failed, the first error is the cause.
     served?;
-    Ok(rolled_back?)
+    rolled_back.map_err(store_error)
+}
+
+fn store_error(exception: Exception) -> Error {
+    Error::new(Code::Store, exception)
+}
+
+/// For [`Host::warn`]: leaves a warning for the language to log.
+pub fn warn(text: &str) {
+    warnings::push(text);
+}
+
+/// Gives the function's verdict.
+///
+/// # Errors
+/// What the function is to raise.
+pub fn give_verdict(verdicts: &mut Verdicts, verdict: &[u8]) -> Result<()> {
+    verdicts.give(verdict).map_err(Error::argument)
+}
+
+/// Another participant's verdict; `None` if the function must end, and run again when it has come.
+///
+/// # Errors
+/// What the function is to raise.
+pub fn verdict_of(verdicts: &mut Verdicts, participant: NodeId) -> Result<Option<Vec<u8>>> {
+    match verdicts.of(participant) {
+        Ok(verdict) => Ok(Some(verdict)),
+        Err(VerdictError::Pending(_)) => Ok(None),
+        Err(VerdictError::Failed(text)) => Err(Error::new(Code::Failed, text).undecided()),
+        Err(invalid) => Err(Error::argument(invalid)),
+    }
 }
 
 /// Warns of a call that hangs. The thread that would pass this on to the language's logging may never come back.
@@ -121,25 +128,32 @@ fn warn_at_once(text: &str) {
 }
 
 fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dyn Host) -> Result<()> {
-    let store = SqlStore::open(host, options.participant)?;
-    if !options.together.is_empty() {
-        store.require_exact_checks()?;
-    }
+    let store = SqlStore::open(host, options.participant).map_err(|error| match error {
+        OpenError::Argument(text) => Error::argument(text),
+        OpenError::Store(exception) => store_error(exception),
+    })?;
     let mut service = connector
         .service_with_watcher(cursor, store, warn_at_once)?
         .keep_results(options.keep_results.unwrap_or(ordain_client::KEEP_RESULTS))
         .trust_through(options.trust_through)
         .speculate(options.speculate)
-        .together(&options.together, options.together_since)?;
+        .together(&options.together)?;
+    if let Some(timeout) = options.vote_timeout {
+        service = service.vote_timeout(timeout);
+    }
     let mut inspector = Inspector { reported: BTreeSet::new(), may_have_changed: true, not_before: clock::monotonic() };
+    let mut is_idle = true;
     loop {
         let store = service.store();
-        inspector.inspect_if_due(store)?;
-        store.end_reading()?;
-        if !store.host.goes_on()? {
+        inspector.inspect_if_due(store).map_err(store_error)?;
+        let ended = if is_idle { store.rest() } else { store.end_reading() };
+        ended.map_err(store_error)?;
+        if !store.goes_on().map_err(store_error)? {
             return Ok(());
         }
-        let applied = service.poll(CHECK_EVERY, SqlStore::apply)?;
-        inspector.may_have_changed |= applied > 0;
+        // The replica also asks while it holds a batch open, since another shard may never vote.
+        let applied = service.poll_while(CHECK_EVERY, SqlStore::apply, |store| Ok(store.goes_on()?))?;
+        is_idle = applied == 0;
+        inspector.may_have_changed |= !is_idle;
     }
 }

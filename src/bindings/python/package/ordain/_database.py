@@ -107,7 +107,7 @@ class Database:
             self.own.execute(sql, *parameters)
         return int(self.own.rowcount)
 
-    def run_savepoint_command(self, sql: str) -> None:
+    def run_command(self, sql: str) -> None:
         self.execute(sql)
 
     def query(self, sql: str, *parameters: object) -> list[list[str]]:
@@ -239,7 +239,7 @@ class Psycopg(Database):
         self.own.execute(sql, *parameters, prepare=False if ";" in sql else None)
         return int(self.own.rowcount)
 
-    def run_savepoint_command(self, sql: str) -> None:
+    def run_command(self, sql: str) -> None:
         if not (self.has_waited and self.is_transaction_sound()):
             # psycopg may have lost track of a prepared statement that has failed. After this rollback it drops all.
             self.execute(sql)

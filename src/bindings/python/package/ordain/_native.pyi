@@ -316,9 +316,8 @@ class _Wait:
 @final
 class _Verdicts:
     @staticmethod
-    def by_hand(
-        own: int, participants: list[int], together: list[int], verdicts: dict[int, bytes | Exception]
-    ) -> _Verdicts: ...
+    def by_hand(own: int, participants: list[int], verdicts: dict[int, bytes | None]) -> _Verdicts: ...
+    def participant(self) -> int: ...
     def give(self, verdict: bytes) -> None: ...
     def of(self, participant: int) -> bytes | None: ...
 
@@ -330,9 +329,9 @@ def _serve(
     replica: str,
     keep_results: float | None,
     together: list[int],
-    together_since_ns: int,
     trust_through: int,
     speculate: bool,
+    vote_timeout: float | None,
     behind: str | None,
     host: object,
 ) -> None: ...

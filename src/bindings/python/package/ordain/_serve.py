@@ -61,16 +61,12 @@ class Call:
         sender: int | None = None,
         participants: Iterable[int] = (1,),
         participant: int | None = None,
-        verdicts: Mapping[int, bytes | Exception] | None = None,
-        together: Iterable[int] = (),
+        verdicts: Mapping[int, bytes | None] | None = None,
     ) -> "Call":
         """Makes a call by hand, to test a function without a cluster.
 
-        The function runs at `participant`, by default the first. `verdicts` has those of the others, or an exception
-        for one that has failed. The id is random by default, and each part has `order` as its number.
-
-        Give `together` the list that you give to `serve`. Shards that commit together have stricter rules for their
-        verdicts, and the call then refuses what a replica would refuse.
+        The function runs at `participant`, by default the first. `verdicts` has those of earlier participants, or
+        `None` for one that gives none. The id is random by default, and each part has `order` as its number.
         """
         ids = list(participants)
         if not ids:
@@ -78,7 +74,12 @@ class Call:
         own = ids[0] if participant is None else participant
         parts = tuple(Part(named, order, ()) for named in ids)
         transaction = _MadeByHand(tx or uuid4(), order, ts_ns, sender, bytes(memoryview(data)), parts)
-        return cls(transaction, _Verdicts.by_hand(own, ids, list(together), dict(verdicts or {})))
+        return cls(transaction, _Verdicts.by_hand(own, ids, dict(verdicts or {})))
+
+    @property
+    def participant(self) -> int:
+        """The service, or shard, whose function is running."""
+        return self._verdicts.participant()
 
     @property
     def tx(self) -> UUID:
@@ -97,9 +98,9 @@ class Call:
         return self._transaction.parts
 
     def give_verdict(self, verdict: Data) -> None:
-        """Passes up to 800 bytes to the shards that commit together with this one, and that the call names after it.
+        """Passes up to 8,192 bytes to the shards that the call names after this one.
 
-        They get it only if the function returns. `docs/reference/verdicts.md` covers shards that commit separately.
+        They get it only if the function returns.
         """
         given = bytes(memoryview(verdict))
         self._verdicts.give(given)
@@ -108,7 +109,8 @@ class Call:
     def verdict_of(self, participant: int) -> bytes:
         """The verdict of a shard that the call names before this one.
 
-        If it has yet to come, the function is undone, and runs again then. Raises `FailedError` if there is none.
+        If it has yet to come, the function is undone, and runs again then. Raises `FailedError` if that shard's
+        function has not called `give_verdict`.
         """
         if not isinstance(participant, int):
             raise InvalidArgumentError(f"participant {participant!r} is not in this transaction")
@@ -126,7 +128,7 @@ class _Host:
     def __init__(self, database: Database, function: Callable[[Any, Call], Data | None], stop: _Event | None) -> None:
         self.database = database
         self.execute = database.execute
-        self.run_savepoint_command = database.run_savepoint_command
+        self.run_command = database.run_command
         self.query = database.query
         self.statements = database.statements
         self.allow_prepared = database.allow_prepared
@@ -183,37 +185,40 @@ def serve(
     keep_results: float | None = None,
     stop: _Event | None = None,
     together: Iterable[int] = (),
-    together_since_ns: int = 0,
     trust_through: int = 0,
-    speculate: bool = False,
+    speculate: bool = True,
+    vote_timeout: float | None = None,
     behind: str | None = None,
+    together_since_ns: None = None,
 ) -> None:
     """Runs one replica of a participant, until `stop` is set or an exception says why it cannot go on.
 
-    `function(cursor, call)` applies one transaction through a cursor of `db`, and returns up to 1,024 bytes. It must
+    `function(cursor, call)` applies one transaction through a cursor of `db`, and returns up to 64,000 bytes. It must
     depend on nothing but the database and the call, and must not commit. To say no, it raises `Declined`, and its
     caller gets `DeclinedError`. Any other exception gives `FailedError`. Either way its effects are undone. A replica
     whose database fails, or that differs from its peers, stops with `StoreError`. The function may run more than once
     for a transaction, also after it has succeeded, so it must have no effect outside the database.
 
+    A call that names several services succeeds at all of them or at none. A replica runs many calls before the others
+    have voted, so the function may see the effects of calls that another shard will decline. Such a run never counts,
+    but it must end. With `speculate=False` the replica waits for the decision on each such call, which is much slower.
+
     In SQLite, a function that catches the error of `INSERT OR ROLLBACK` has rolled back, which it must not do. A
-    deferred foreign key is slow there: each call gets its own commit, and shards that commit together scan the key's
-    table for each call. On PostgreSQL, calls share a commit only with psycopg 3, while their statements and the stored
-    functions that these can run only read and write rows, and there is no temporary table. Only such calls use the
-    driver's prepared statements. Other calls still share the sync to disk, and the replica logs once why they need
-    their own commits. A temporary table that your program has left empty is emptied after each call. The replica warns
-    of what is not deterministic in the schema, or cannot be rolled back, such as a default from the clock or an
-    unlogged table.
+    deferred foreign key slows each call there. On PostgreSQL, calls share a commit only with psycopg 3, while their
+    statements and the stored functions that these can run only read and write rows, and there is no temporary table.
+    Only such calls use the driver's prepared statements. Other calls are much slower, and the replica logs once why
+    they need their own commits. A temporary table that your program has left empty is emptied after each call. The
+    replica warns of what is not deterministic in the schema, or cannot be rolled back, such as a default from the
+    clock or an unlogged table.
 
-    `replica` is this replica's name. Results are stored for `keep_results` seconds, by default for seven days.
+    `replica` is this replica's name. Results are stored for `keep_results` seconds, by default for seven days. Ids are
+    stored for good, so a call is never applied twice.
 
-    `together` lists shards, this one among them, at which a call succeeds at all or at none. Shards that have applied
-    calls before begin with that at the timestamp `together_since_ns`. All their replicas need the same two values.
-    Shards that have committed a call together stay partners: a replica whose list lacks one of them stops.
+    `together` is an optional guard. It lists shards, this one among them, and a call that names any other service is
+    declined.
 
-    With `speculate`, shards that commit together run many calls before they vote, which is several times as fast. The
-    function may then see the effects of calls that another shard will decline. Such a run never counts, but it must
-    end.
+    With `vote_timeout`, a call fails if it names a shard at which no replica has listened for that many seconds.
+    Nothing is applied then. By default the call waits for that shard, and so do this shard's later calls.
 
     `trust_through` is an order number up to which this replica's results are not compared with its peers'. The
     database keeps it.
@@ -225,7 +230,9 @@ def serve(
         raise TypeError(f"function must be callable, not {type(function).__name__}")
     if not isinstance(speculate, bool):
         raise TypeError(f"speculate must be True or False, not {type(speculate).__name__}")
-    options = keep_results, list(together), together_since_ns, trust_through, speculate, behind
+    if together_since_ns is not None:
+        raise TypeError("together_since_ns is gone, because every call to several services is atomic; remove it")
+    options = keep_results, list(together), trust_through, speculate, vote_timeout, behind
     database = database_of(db)
     host = _Host(database, function, stop)
     try:

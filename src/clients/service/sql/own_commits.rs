@@ -2,7 +2,7 @@
 use std::collections::HashSet;
 use std::mem::{Discriminant, discriminant};
 
-use crate::shared::warnings;
+use super::host::Host;
 
 /// How many calls may need a commit for their own statements before that is reported. A few migrations are no news.
 const STATEMENTS_TOLERATED: u32 = 100;
@@ -20,15 +20,11 @@ pub(super) enum Reason {
     Constraint(String),
     /// There are deferred constraints, and calls could not run again, as this text explains.
     NoRerun(String),
-    /// SQLite has a deferred foreign key.
-    DeferredKey,
-    /// An earlier call of the batch has needed a commit, and may have changed the schema.
-    EarlierCall,
 }
 
 impl Reason {
-    fn text(&self) -> Option<String> {
-        Some(match self {
+    fn text(&self) -> String {
+        match self {
             Self::Unseen => {
                 "sharing requires a check of their SQL, and the library cannot see all the statements. To make the \
                  statements visible, run them through the `execute` method of psycopg 3, or through PostgreSQL's own \
@@ -46,11 +42,7 @@ impl Reason {
                 "the schema has deferred constraints, so calls that share a commit may have to be rolled back and run \
                  again. That is not possible here, because {why}"
             ),
-            Self::DeferredKey => {
-                "SQLite checks a deferred foreign key only at commit time; use an immediate foreign key".to_owned()
-            }
-            Self::EarlierCall => return None,
-        })
+        }
     }
 }
 
@@ -62,14 +54,15 @@ pub(super) struct OwnCommits {
 }
 
 impl OwnCommits {
-    pub(super) fn note(&mut self, reason: &Reason) {
+    pub(super) fn note(&mut self, host: &mut dyn Host, reason: &Reason) {
         if matches!(reason, Reason::Statement(_)) && self.for_statements < STATEMENTS_TOLERATED {
             self.for_statements += 1;
             return;
         }
         let is_new = self.reported.insert(discriminant(reason));
-        if is_new && let Some(text) = reason.text() {
-            warnings::push(&format!(
+        if is_new {
+            let text = reason.text();
+            host.warn(&format!(
                 "some calls run more slowly because they cannot share a commit with other calls. The cause: {text}"
             ));
         }

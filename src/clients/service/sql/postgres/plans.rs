@@ -6,10 +6,10 @@
 //! **How a migration shows.** Each batch compares a hash of the schema, since another connection may have changed it.
 //! Within a batch that would be too slow, so the connection's count of changed catalog rows tells when to look. That
 //! count also shows a migration that was undone.
-use crate::serve::dialect::{RELEASE, ROLL_BACK, Run, SAVEPOINT};
-use crate::serve::faults::Exception;
-use crate::serve::host::{Host, Sql};
-use crate::serve::statements::Effects;
+use crate::sql::dialect::{RELEASE, ROLL_BACK, Run, SAVEPOINT};
+use crate::sql::faults::Exception;
+use crate::sql::host::{Host, Sql};
+use crate::sql::statements::Effects;
 
 /// It leaves out what is temporary, and does not change when a function is compiled again.
 pub(super) const SCHEMA_HASH: &str = "concat_ws(' ', \
@@ -121,7 +121,7 @@ impl Plans {
         }
     }
 
-    /// The rollback may have undone a [`Self::refresh`], and an earlier call runs next.
+    /// The rollback may have undone a migration or a [`Self::refresh`], and an earlier call runs next.
     pub(super) const fn on_lost_batch(&mut self) {
         self.state = State::Stale;
         self.are_renewed_for_call = false;
@@ -129,6 +129,7 @@ impl Plans {
 
     /// Calls that have only changed rows are rolled back, so their plans still hold.
     pub(super) const fn on_rows_rolled_back(&mut self) {
+        self.are_renewed_for_call = false;
         if self.has_recompiled_in_batch {
             self.state = State::Stale;
         }

@@ -1,15 +1,14 @@
 //! The language's side: it runs statements and the user's function, and decides nothing.
 use std::str::FromStr;
 
-use ordain::{NodeId, Transaction};
-use ordain_client::{VerdictError, Verdicts};
+use ordain_session::shared::batch::Transaction;
 
 use super::faults::Exception;
 use super::statements::Statements;
-use crate::error::{Code, Error, Result};
+use crate::call::Verdicts;
 
 /// The result of a statement.
-pub type Sql<T> = std::result::Result<T, Exception>;
+pub type Sql<T> = Result<T, Exception>;
 /// Each column as text. `NULL` is empty.
 pub type Row = Vec<String>;
 
@@ -29,6 +28,16 @@ pub struct Statement {
     pub text: String,
     /// The parameters.
     pub values: Vec<Value>,
+}
+
+impl Value {
+    /// About how many bytes it takes in a statement.
+    pub(super) const fn len(&self) -> usize {
+        match self {
+            Self::Number(_) => 20,
+            Self::Text(text) => text.len(),
+        }
+    }
 }
 
 impl Statement {
@@ -55,7 +64,7 @@ impl Statement {
 pub enum OnFailure {
     /// It is the call's own.
     Log,
-    /// In a trial, the function may see a state that will never exist. A true failure comes again after the trial.
+    /// The function may be seeing a state that will never exist. A true failure comes again.
     StayQuiet,
 }
 
@@ -73,9 +82,9 @@ pub trait Host {
     fn query_bound(&mut self, query: &Statement) -> Sql<Vec<Row>> {
         self.query(&query.inlined())
     }
-    /// Only for PostgreSQL: keeps or undoes a run whose statements [are about rows](super::is_about_rows).
-    /// So the driver may keep its prepared statements.
-    fn run_savepoint_command(&mut self, sql: &str) -> Sql<()> {
+    /// Only for PostgreSQL: runs statements that return nothing. Whatever they keep or undo has only
+    /// [changed rows](super::is_about_rows), so the driver may keep its prepared statements.
+    fn run_command(&mut self, sql: &str) -> Sql<()> {
         self.execute(sql).map(drop)
     }
     /// Commits.
@@ -92,7 +101,9 @@ pub trait Host {
         Ok(())
     }
     /// Whether the replica is to go on.
-    fn goes_on(&mut self) -> Result<bool>;
+    fn goes_on(&mut self) -> Sql<bool>;
+    /// Passes a warning on to the program's log.
+    fn warn(&mut self, text: &str);
 }
 
 impl dyn Host + '_ {
@@ -114,7 +125,8 @@ impl dyn Host + '_ {
     }
 }
 
-pub(super) fn columns<const N: usize>(row: Row) -> Sql<[String; N]> {
+/// Fails unless the row has this many columns.
+pub fn columns<const N: usize>(row: Row) -> Sql<[String; N]> {
     row.try_into().map_err(|row| {
         Exception::found(format_args!("the database driver returned {row:?} where {N} columns were expected")).fatal()
     })
@@ -124,25 +136,4 @@ pub(super) fn parse<T: FromStr>(text: &str) -> Sql<T> {
     text.parse().map_err(|_| {
         Exception::found(format_args!("the database returned `{text}` where a number was expected")).fatal()
     })
-}
-
-/// Gives the function's verdict.
-///
-/// # Errors
-/// What the function is to raise.
-pub fn give_verdict(verdicts: &mut Verdicts, verdict: &[u8]) -> Result<()> {
-    verdicts.give(verdict).map_err(Error::argument)
-}
-
-/// Another participant's verdict; `None` if the function must end, and run again when it has come.
-///
-/// # Errors
-/// What the function is to raise.
-pub fn verdict_of(verdicts: &mut Verdicts, participant: NodeId) -> Result<Option<Vec<u8>>> {
-    match verdicts.of(participant) {
-        Ok(verdict) => Ok(Some(verdict)),
-        Err(VerdictError::Pending(_)) => Ok(None),
-        Err(VerdictError::Failed(text)) => Err(Error::new(Code::Failed, text).undecided()),
-        Err(invalid) => Err(Error::argument(invalid)),
-    }
 }

@@ -1,20 +1,24 @@
 //! SQLite. A commit costs many calls' time, and little lasts for a transaction, so calls share one.
 //!
-//! The exception is a deferred foreign key, which SQLite checks only at a commit. A call that may have broken one is
-//! committed at once. In a trial, the tables with such keys are searched instead.
-use std::collections::BTreeSet;
-
-use ordain::TrialStart;
+//! SQLite checks a deferred foreign key only at a commit, by a running count of violations. So that no commit can fail,
+//! each call must leave that count at zero. Rows that were broken before are not in it.
+use ordain_session::shared::batch::Transaction;
 
 use super::dialect::{
-    Checked, Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, not_deterministic, require_lock, rolled_back,
+    Checked, Dialect, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, names_several, not_deterministic, require_lock,
+    rolled_back,
 };
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement};
-use super::own_commits::{OwnCommits, Reason};
+use super::marks::{Mark, Marks};
 use super::streak::Streak;
 use super::tables::{IdSearch, Layout};
+use crate::store::Kept;
 
+/// All marks have one name, so that the driver need not compile a statement for each.
+const MARK: &str = "SAVEPOINT ordain_mark";
+const RELEASE_MARK: &str = "RELEASE ordain_mark";
+const ROLL_BACK_TO_MARK: &str = "ROLLBACK TO ordain_mark";
 /// Sets `last_insert_rowid()` to 0 and `changes()` to 1. They would otherwise tell of an undone call, a restart, or the
 /// library's own rows. The row does not change, so no page is written.
 /// Every call needs it, since a driver shows the first counter without a statement, as Python's `lastrowid` does.
@@ -22,8 +26,9 @@ use super::tables::{IdSearch, Layout};
 /// begins with `b`, so a comparison tells that, at less cost than a pattern.
 const RESET_COUNTERS: &str = "REPLACE INTO ordain_counters SELECT 0 FROM ordain_progress WHERE bookmark > 'open'";
 const DEFERRING_TABLES: &str = "SELECT name FROM sqlite_master WHERE sql LIKE '%INITIALLY%DEFERRED%'";
-const BROKEN_KEYS: &str = "SELECT name, broken.rowid, fkid FROM sqlite_master, pragma_foreign_key_check(name) AS broken \
-     WHERE type = 'table' AND (sql LIKE '%INITIALLY%DEFERRED%' OR (SELECT * FROM pragma_defer_foreign_keys))";
+const ANY_BROKEN_KEY: &str = "SELECT 1 FROM sqlite_master, pragma_foreign_key_check(name) WHERE type = 'table' \
+     AND (sql LIKE '%INITIALLY%DEFERRED%' OR (SELECT * FROM pragma_defer_foreign_keys)) LIMIT 1";
+const KEY_FAILED: &str = "FOREIGN KEY constraint failed";
 /// Dropping this table deletes its row first, unless SQLite counts no deferred violation. No statement shows that
 /// count.
 const CREATE_PROBE: &str =
@@ -42,27 +47,29 @@ const CLOCKS_AND_DICE: [&str; 10] = [
     "RANDOMBLOB",
 ];
 
+/// What is known of the schema.
+#[derive(Clone, Default)]
+struct Schema {
+    /// `None` if it must be read again.
+    version: Option<String>,
+    has_deferred_key: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Sqlite {
     /// No call can change this, since the pragma does nothing within a transaction.
     enforces_keys: bool,
-    /// The version of the schema for which `has_deferred_key` holds.
-    schema_version: Option<String>,
-    has_deferred_key: bool,
-    /// The same two at the beginning of the transaction.
-    version_at_begin: Option<String>,
-    had_deferred_key_at_begin: bool,
-    /// Rows whose keys were broken before the replica started. They fail no commit.
-    broken_before: BTreeSet<Row>,
+    /// As it was before the running call. It is only read if keys are enforced.
+    schema: Schema,
     streak: Streak,
-    /// Whether the running call has a savepoint to itself.
-    has_own_savepoint: bool,
-    /// The calls without one share a savepoint, only so that its loss shows if the function has committed.
+    /// Whether the batch's calls share one savepoint.
+    is_sharing: bool,
+    /// Whether that savepoint is set.
     has_shared_savepoint: bool,
+    marks: Marks<Schema>,
     are_counters_reset: bool,
     /// Whether the journal is off, without which nothing can be rolled back. No call can change this either.
     lacks_journal: bool,
-    own_commits: OwnCommits,
 }
 
 impl Sqlite {
@@ -72,52 +79,34 @@ impl Sqlite {
         if self.are_counters_reset { Ok(()) } else { Err(rolled_back()) }
     }
 
-    /// Releases the savepoint that calls share, if there is one. That fails if the user's function has committed.
-    #[inline(always)]
-    fn release_shared_savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
-        if self.has_shared_savepoint {
-            self.has_shared_savepoint = false;
-            host.run(RELEASE).map_err(|error| misuse(error).fatal())?;
-        }
-        Ok(())
-    }
-
-    /// SQLite checks deferred foreign keys only at a commit, so this looks for rows that would fail it.
-    fn check_keys(&self, host: &mut dyn Host) -> Sql<()> {
-        if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
-            return Err(Exception::found("FOREIGN KEY constraint failed"));
-        }
-        self.check_migration(host)
-    }
-
-    /// A commit goes by SQLite's running count of violations, and not by the rows. After a migration the two can
-    /// disagree: dropping a parent table counts its children, and renaming a copy into its place does not undo that.
-    fn check_migration(&self, host: &mut dyn Host) -> Sql<()> {
-        let is_schema_unchanged = self.version_at_begin == self.schema_version;
-        if is_schema_unchanged || !self.broken_before.is_empty() || !counts_violations(host)? {
-            return Ok(());
-        }
-        Err(Exception::found(
-            "FOREIGN KEY constraint failed. To rebuild a table that a deferred foreign key refers to, recreate the \
-             table under its original name, and then insert its rows",
-        ))
-    }
-
-    /// A deferred key can fail the commit even if a migration has since removed it.
-    fn may_commit_fail(&mut self, host: &mut dyn Host) -> Sql<bool> {
-        Ok(self.defers_keys(host)? || self.had_deferred_key_at_begin)
-    }
-
-    fn defers_keys(&mut self, host: &mut dyn Host) -> Sql<bool> {
-        if !self.enforces_keys {
-            return Ok(false);
-        }
+    fn read_schema(&self, host: &mut dyn Host) -> Sql<Schema> {
         let version = host.value("PRAGMA schema_version")?;
-        if version != self.schema_version {
-            self.has_deferred_key = host.value(DEFERRING_TABLES)?.is_some();
-            self.schema_version = version;
+        if version == self.schema.version {
+            return Ok(Schema { version, ..self.schema });
         }
-        Ok(self.has_deferred_key || is_on(host, "PRAGMA defer_foreign_keys")?)
+        Ok(Schema { version, has_deferred_key: host.value(DEFERRING_TABLES)?.is_some() })
+    }
+
+    /// Fails if a commit would fail for a foreign key. Returns the schema that the call has left.
+    fn check_keys(&self, host: &mut dyn Host) -> Sql<Schema> {
+        if !self.enforces_keys {
+            return Ok(Schema::default());
+        }
+        let schema = self.read_schema(host)?;
+        // A deferred key can fail the commit even if the call has since removed it.
+        let is_migration = schema.version != self.schema.version;
+        let defers_all = is_on(host, "PRAGMA defer_foreign_keys")?;
+        if (is_migration || schema.has_deferred_key || defers_all) && counts_violations(host)? {
+            // Dropping a parent table counts its children, and renaming a copy into its place does not undo that.
+            let advice = ". To rebuild a table that a deferred foreign key refers to, recreate the table under its \
+                original name, and then insert its rows";
+            return Err(Exception::found(format_args!("{KEY_FAILED}{}", if is_migration { advice } else { "" })));
+        }
+        if defers_all {
+            // The pragma would last until the transaction ends.
+            host.run("PRAGMA defer_foreign_keys = OFF")?;
+        }
+        Ok(schema)
     }
 }
 
@@ -135,11 +124,16 @@ fn counts_violations(host: &mut dyn Host) -> Sql<bool> {
     host.run(CREATE_PROBE)?;
     host.run("INSERT INTO ordain_probe VALUES (NULL)")?;
     let changes_before = host.value("SELECT total_changes()")?;
-    host.run("DROP TABLE ordain_probe")?;
+    let dropped = host.run("DROP TABLE ordain_probe");
     let changes_after = host.value("SELECT total_changes()")?;
     host.run("ROLLBACK TO ordain_probe")?;
     host.run("RELEASE ordain_probe")?;
-    Ok(changes_after != changes_before)
+    match dropped {
+        Ok(()) => Ok(changes_after != changes_before),
+        // SQLite drops nothing while the connection has an unfinished query. Then the tables must be searched.
+        Err(refusal) if !refusal.is_local() => Ok(host.value(ANY_BROKEN_KEY)?.is_some()),
+        Err(error) => Err(error),
+    }
 }
 
 fn is_on(host: &mut dyn Host, pragma: &str) -> Sql<bool> {
@@ -161,9 +155,6 @@ impl Dialect for Sqlite {
         host.run("CREATE TABLE IF NOT EXISTS ordain_counters (zero INTEGER PRIMARY KEY)")?;
         self.enforces_keys = is_on(host, "PRAGMA foreign_keys")?;
         self.lacks_journal = host.value("PRAGMA journal_mode")?.as_deref() == Some("off");
-        if self.defers_keys(host)? {
-            self.broken_before = host.query(BROKEN_KEYS)?.into_iter().collect();
-        }
         Ok(())
     }
 
@@ -208,11 +199,14 @@ impl Dialect for Sqlite {
 
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
         self.are_counters_reset = false;
+        self.is_sharing = self.streak.is_long();
         self.has_shared_savepoint = false;
+        self.marks = Marks::default();
         let changed = host.execute_bound(lock)?;
         require_lock(changed == 1)?;
-        self.had_deferred_key_at_begin = self.defers_keys(host)?;
-        self.version_at_begin = self.schema_version.clone();
+        if self.enforces_keys {
+            self.schema = self.read_schema(host)?;
+        }
         Ok(())
     }
 
@@ -228,120 +222,104 @@ impl Dialect for Sqlite {
         Ok(definitions.iter().any(|definition| rolls_back(definition)))
     }
 
-    fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
+    fn before_run(&mut self, host: &mut dyn Host, call: &Transaction<'_>, kept: usize) -> Sql<()> {
         // Each call must find the same `last_insert_rowid()` and `changes()`. `keep` may have reset these counters
         // already. The call that runs next changes them again.
         if !self.are_counters_reset {
             self.reset_counters(host)?;
         }
         self.are_counters_reset = false;
-        // Savepoints are costly, so after a long streak without failures, calls get none of their own. They share one,
-        // only to detect a forbidden commit by the user's function: its release would then fail.
-        self.has_own_savepoint = !self.streak.is_long();
-        if self.has_own_savepoint {
-            self.release_shared_savepoint(host)?;
-            host.run(SAVEPOINT)?;
-        } else if !self.has_shared_savepoint {
-            host.run(SAVEPOINT)?;
-            self.has_shared_savepoint = true;
+        if self.is_sharing {
+            let is_set = std::mem::replace(&mut self.has_shared_savepoint, true);
+            return if is_set { Ok(()) } else { host.run(SAVEPOINT) };
         }
-        Ok(())
+        // The batch's first call needs no mark, since a rollback of the whole transaction costs no more.
+        if kept > 0 && names_several(call) && self.marks.has_room_at(kept) {
+            host.run(MARK)?;
+            self.marks.push(Mark { kept, state: self.schema.clone() });
+        }
+        host.run(SAVEPOINT)
     }
 
     fn check(&mut self, host: &mut dyn Host) -> Sql<Checked> {
-        self.streak.end();
         // This fails if the function has left a statement running, as a commit would.
         host.run("SAVEPOINT ordain_check")?;
-        if self.may_commit_fail(host)? {
-            self.check_keys(host)?;
-        }
+        self.check_keys(host)?;
         Ok(Checked::MayHaveEnded)
     }
 
-    fn begin_trial(&mut self, _host: &mut dyn Host) -> Sql<TrialStart> {
-        if self.lacks_journal {
-            let reason = "with journal_mode = OFF, SQLite cannot roll back; use journal_mode = WAL";
-            return Ok(TrialStart::Unsupported(reason.to_owned()));
-        }
-        // No call of a trial extends the streak, so each gets a savepoint of its own.
-        self.streak.end();
-        Ok(TrialStart::Begun)
-    }
-
-    fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
-        let mut kept = Kept::Shared;
-        if self.may_commit_fail(host)? {
-            self.check_keys(host)?;
-            // The pragma lasts until the transaction ends.
-            if is_on(host, "PRAGMA defer_foreign_keys")? {
-                kept = Kept::Last;
-            }
-        }
-        // This fails if the transaction was rolled back, or if a statement is still running, as a commit would.
-        host.run(RELEASE)?;
-        Ok(kept)
-    }
-
-    fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
-        self.abandon(host)
-    }
-
-    fn require_exact_checks(&self) -> Sql<()> {
-        // `check` cannot tell whether a call has broken the key of such a row again.
-        let Some(table) = self.broken_before.iter().flatten().next() else { return Ok(()) };
-        Err(Exception::found(format_args!(
-            "table `{table}` has rows that violate a foreign key, so this shard cannot commit together with other \
-             shards. Repair the rows that `PRAGMA foreign_key_check` lists"
-        )))
-    }
-
-    fn end_calls(&mut self, host: &mut dyn Host) -> Sql<()> {
-        self.release_shared_savepoint(host)
-    }
-
-    fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
-        if self.may_commit_fail(host)? {
-            if self.has_deferred_key {
-                self.own_commits.note(&Reason::DeferredKey);
-            }
-            // SQLite checks deferred foreign keys only at a commit.
-            return Ok(Kept::IfItCommits);
-        }
-        if self.has_own_savepoint {
-            host.run(RELEASE)?;
-        } else {
+    fn keep(&mut self, host: &mut dyn Host, _kept: usize) -> Sql<Kept> {
+        let schema = self.check_keys(host)?;
+        if self.is_sharing {
             // The function may have caught an error that has rolled back the transaction. The reset, which the next
             // call needs anyway, fails in that case, as a release would.
             self.reset_counters(host)?;
+        } else {
+            // This fails if the transaction was rolled back, or if a statement is still running, as a commit would.
+            host.run(RELEASE)?;
         }
-        // After enough successful calls in a row, calls get no savepoint of their own.
+        self.schema = schema;
         self.streak.extend();
         Ok(Kept::Shared)
     }
 
-    fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
+    fn undo(&mut self, host: &mut dyn Host, kept: usize) -> Sql<Undo> {
         self.streak.end();
-        if !self.has_own_savepoint {
-            // Without a savepoint of its own, the call can be undone only with its whole batch.
-            self.streak.note_lost_batch();
-            return Ok(Undo::NeedsRollback);
-        }
         host.run(ROLL_BACK)?;
         host.run(RELEASE)?;
-        // Another migration may get the version of one that was undone.
-        self.schema_version = None;
+        self.has_shared_savepoint = false;
         // The pragma lasts until the transaction ends, so a return to the savepoint leaves it on for the next call.
         if self.enforces_keys && is_on(host, "PRAGMA defer_foreign_keys")? {
             host.run("PRAGMA defer_foreign_keys = OFF")?;
         }
-        Ok(Undo::Done)
+        let was_sharing = std::mem::take(&mut self.is_sharing);
+        if !was_sharing || kept == 0 {
+            return Ok(Undo::Done);
+        }
+        self.streak.note_lost_batch();
+        if self.enforces_keys {
+            self.schema = self.read_schema(host)?;
+        }
+        Ok(Undo::WithEarlierCalls)
     }
 
-    fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
-        self.schema_version = None;
+    fn roll_back(&mut self, host: &mut dyn Host, count: usize) -> Sql<Option<usize>> {
         self.streak.end();
+        if self.is_sharing && count > 0 {
+            self.streak.note_lost_batch();
+        }
+        let Some((mark, later)) = self.marks.take_back_to(count) else { return Ok(None) };
+        for _ in 0..later {
+            host.run(RELEASE_MARK)?;
+        }
+        host.run(ROLL_BACK_TO_MARK)?;
+        host.run(RELEASE_MARK)?;
+        self.schema = mark.state;
+        Ok(Some(mark.kept))
+    }
+
+    fn why_no_rerun(&self) -> Option<&str> {
+        self.lacks_journal.then_some("with journal_mode = OFF, SQLite cannot roll back; use journal_mode = WAL")
+    }
+
+    fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
         // Some drivers fail unless there is a transaction to roll back. This begins one if there is none.
         host.run(SAVEPOINT)?;
         host.rollback()
+    }
+
+    fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
+        // Another migration may get the version of one that was undone.
+        self.schema.version = None;
+        self.streak.end();
+        self.unlock(host)
+    }
+
+    fn end_calls(&mut self, host: &mut dyn Host) -> Sql<()> {
+        if self.has_shared_savepoint {
+            // This fails if the user's function has committed.
+            host.run(RELEASE).map_err(|error| misuse(error).fatal())?;
+        }
+        Ok(())
     }
 }

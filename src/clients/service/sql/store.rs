@@ -1,46 +1,47 @@
 //! The [`Store`] on an SQL connection.
 //!
-//! **Invariants.** Every commit has the bookmark and records of exactly the calls whose effects it has. A call shares
-//! its transaction with earlier ones only if the [`Dialect`] says that it cannot tell. Nothing is committed during a
-//! trial.
-use ordain::{
-    Bookmark, Call, Commit, Failure, OrderNo, Record, Store, StoreError, StoredId, Tentative, Timestamp, TrialStart,
-};
-use ordain_client::BatchLost;
+//! **Invariants.** A batch is one database transaction, and only [`Store::commit`] commits it. A call shares it with
+//! earlier ones only if the [`Dialect`] says that it cannot tell.
+use ordain_session::shared::bookmark::Bookmark;
+use ordain_types::{OrderNo, Timestamp};
 
-use super::dialect::{Checked, Dialect, Kept, Run, Undo, Unknown, misuse, rolled_back};
-use super::faults::Exception;
-use super::host::{Host, OnFailure, Sql, Statement, columns, parse};
+use super::dialect::{Checked, Dialect, Run, Undo, Unknown, misuse, rolled_back};
+use super::faults::{Exception, OpenError};
+use super::host::{Host, OnFailure, Sql, columns, parse};
 use super::postgres::Postgres;
 use super::sqlite::{Sqlite, has_run_out_of_ids};
 use super::tables::{Expiry, OPEN, Tables};
+use crate::call::Call;
+use crate::record::Record;
+use crate::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};
 
 /// The state of the connection's transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Closed,
+    /// A commit may have begun the next one, which holds neither a lock nor a snapshot.
+    Empty,
     /// A query may have opened one.
     Reading,
-    /// It has locked the bookmark for a trial that was refused or undone. The calls that follow can use it.
+    /// It has locked the bookmark for a batch that was rolled back. The next batch usually follows at once, and uses it.
     Unused,
-    /// It has locked the bookmark, and takes further calls.
+    /// It has locked the bookmark for a batch.
     Open,
-    /// It must be committed, with these statements, before another call runs. If none does, the batch's commit will do.
-    MustCommit(Vec<Statement>),
 }
 
-pub(super) struct SqlStore<'h> {
-    pub(super) host: &'h mut dyn Host,
+/// A replica's store in the database of a [`Host`], whose function [`SqlStore::apply`] runs.
+pub struct SqlStore<'h> {
+    host: &'h mut dyn Host,
     dialect: Box<dyn Dialect>,
     tables: Tables,
     state: State,
-    is_in_trial: bool,
     expiry: Expiry,
     /// The call for which the function has run last.
     running: OrderNo,
     /// Whether the function's last run has ended with an error of SQLite.
     has_sqlite_error: bool,
-    /// The last call that was kept in the open transaction.
-    last_kept: Option<OrderNo>,
+    /// The calls that the open batch has kept.
+    kept: Vec<OrderNo>,
     /// The call after this one has rolled back the transaction, so next time this one must be committed first.
     commit_after: Option<OrderNo>,
 }
@@ -72,7 +73,8 @@ fn ask(host: &mut dyn Host, question: &str) -> Sql<Option<String>> {
 }
 
 impl<'h> SqlStore<'h> {
-    pub(super) fn open(host: &'h mut dyn Host, participant: u32) -> crate::error::Result<Self> {
+    /// Creates the library's tables if they are missing, and recovers from a crash.
+    pub fn open(host: &'h mut dyn Host, participant: u32) -> Result<Self, OpenError> {
         // The program may have made its tables without a commit. The query reports it if that has failed.
         host.query("SELECT 1")?;
         host.commit()?;
@@ -85,18 +87,17 @@ impl<'h> SqlStore<'h> {
             dialect,
             tables,
             state: State::Closed,
-            is_in_trial: false,
             expiry: Expiry::Done,
             running: OrderNo::default(),
             has_sqlite_error: false,
-            last_kept: None,
+            kept: Vec::new(),
             commit_after: None,
         })
     }
 
     /// Runs the user's function, and tells the two meanings of SQLite's "full" apart: this replica's disk is full, or a
     /// table has used its last `AUTOINCREMENT` id.
-    pub(super) fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+    pub fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         self.running = call.order;
         let mut applied = self.run_until_it_counts(call).map_err(Failure::Store)?;
         if let Err(exception) = &mut applied
@@ -105,7 +106,7 @@ impl<'h> SqlStore<'h> {
             // SQLite may have undone the transaction's earlier calls, one of which may have used the last id. If there
             // are any, `?` returns here, and they are replayed and committed before this call runs again.
             self.roll_back_for_replay().map_err(Failure::Store)?;
-            self.savepoint().map_err(Failure::Store)?;
+            self.prepare_run(call).map_err(Exception::fatal)?;
             if has_run_out_of_ids(self.host).map_err(Exception::fatal)? {
                 // Unlike a full disk, this hits every replica alike. Its causes would mark it as this replica's own.
                 exception.causes.clear();
@@ -117,9 +118,9 @@ impl<'h> SqlStore<'h> {
 
     /// Returns what the function has returned or raised. A dialect has only a few reasons for another run.
     fn run_until_it_counts(&mut self, call: &mut Call<'_>) -> Result<Sql<Vec<u8>>, StoreError> {
-        let on_failure = if self.is_in_trial { OnFailure::StayQuiet } else { OnFailure::Log };
+        let on_failure = if call.is_tentative { OnFailure::StayQuiet } else { OnFailure::Log };
         loop {
-            self.dialect.before_run(self.host, call)?;
+            self.prepare_run(call)?;
             // The function gets a copy, so that a run that does not count leaves no verdict.
             let mut verdicts = call.verdicts_mut().clone();
             let applied = self.host.apply(call, &mut verdicts, on_failure);
@@ -138,6 +139,12 @@ impl<'h> SqlStore<'h> {
         }
     }
 
+    /// The run before this one may have ended the transaction.
+    fn prepare_run(&mut self, call: &Call<'_>) -> Sql<()> {
+        self.begin()?;
+        self.dialect.before_run(self.host, call, self.kept.len())
+    }
+
     /// Says why a call cannot be undone. That stops the replica, so the transaction may end.
     fn explain(&mut self, symptom: &Exception) -> Exception {
         // A connection that lives may refuse this too, if it has no transaction. Only the query tells.
@@ -150,35 +157,37 @@ impl<'h> SqlStore<'h> {
         ))
     }
 
-    pub(super) fn require_exact_checks(&self) -> Sql<()> {
-        self.dialect.require_exact_checks()
+    /// Whether the host wants the replica to go on.
+    pub fn goes_on(&mut self) -> Sql<bool> {
+        self.host.goes_on()
     }
 
-    pub(super) fn hazards(&mut self) -> Sql<Vec<String>> {
+    /// Warnings about what cannot be deterministic, or cannot be undone.
+    pub fn hazards(&mut self) -> Sql<Vec<String>> {
         self.note_reading()?;
         self.dialect.hazards(self.host)
     }
 
     fn note_reading(&mut self) -> Sql<()> {
         self.unlock_if_unused()?;
-        assert!(matches!(self.state, State::Closed | State::Reading), "the store is read only between commits");
+        assert!(self.state != State::Open, "the store is read only between batches");
         self.state = State::Reading;
         Ok(())
     }
 
     /// The lock has marked the bookmark as open, which no commit may store.
     fn unlock_if_unused(&mut self) -> Sql<()> {
-        if matches!(self.state, State::Unused) {
+        if self.state == State::Unused {
             self.dialect.unlock(self.host)?;
             self.state = State::Reading;
         }
         Ok(())
     }
 
-    /// Ends a transaction without calls, so that an idle replica holds up no maintenance.
-    pub(super) fn end_reading(&mut self) -> Sql<()> {
+    /// Ends a transaction without calls that may hold locks or a snapshot, so that it holds up no maintenance.
+    pub fn end_reading(&mut self) -> Sql<()> {
         self.unlock_if_unused()?;
-        if matches!(self.state, State::Reading) {
+        if self.state == State::Reading {
             // A rollback would make psycopg forget its prepared statements.
             self.host.commit()?;
             self.state = State::Closed;
@@ -186,39 +195,25 @@ impl<'h> SqlStore<'h> {
         Ok(())
     }
 
-    /// Makes sure of a transaction that takes another call.
-    fn begin(&mut self) -> Sql<()> {
-        let before = std::mem::replace(&mut self.state, State::Open);
-        match before {
-            State::Open | State::Unused => return Ok(()),
-            State::Closed | State::Reading => self.dialect.begin(self.host, &self.tables.lock())?,
-            State::MustCommit(writes) => {
-                assert!(!self.is_in_trial, "no call follows the last one of a trial");
-                self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?;
-            }
+    /// Also ends an empty transaction, for which a server may have a timeout. That costs the next call a round trip.
+    pub fn rest(&mut self) -> Sql<()> {
+        if self.state == State::Empty {
+            self.state = State::Reading;
         }
-        self.last_kept = None;
-        Ok(())
+        self.end_reading()
     }
 
-    /// Lets no further call run in this transaction. The next call's `begin`, or the batch's end, commits it with the
-    /// bookmark and the records of `so_far`.
-    #[inline(always)]
-    fn commit_before_next_call(&mut self, so_far: &Commit<'_>) {
-        self.state = State::MustCommit(self.tables.writes(so_far));
-        self.note_written(so_far);
-    }
-
-    fn note_written(&mut self, commit: &Commit<'_>) {
-        self.tables.note_written(commit);
-        if commit.records.last().is_some_and(|(_, record)| self.must_commit_after(record.order())) {
-            self.commit_after = None;
+    /// Makes sure of the batch's transaction.
+    fn begin(&mut self) -> Sql<()> {
+        match std::mem::replace(&mut self.state, State::Open) {
+            State::Open | State::Unused => Ok(()),
+            State::Closed | State::Empty | State::Reading => self.dialect.begin(self.host, &self.tables.lock()),
         }
     }
 
     /// Whether a commit must protect this call, because last time a later one has rolled back their transaction.
     ///
-    /// A trial may keep other calls than it did before, so any call from `commit_after` on counts. Until a commit
+    /// A batch may keep other calls when it runs again, so any call from `commit_after` on counts. Until a commit
     /// passes that number, each further loss therefore lowers it, and losses cannot repeat for ever.
     fn must_commit_after(&self, order: OrderNo) -> bool {
         self.commit_after.is_some_and(|last_kept| order >= last_kept)
@@ -243,20 +238,19 @@ impl<'h> SqlStore<'h> {
     /// If earlier calls are undone with it, this returns `BatchLost`, which makes the replica replay them. The replay
     /// commits after the last of them (`commit_after`), so that the failing call cannot undo them again.
     fn roll_back_for_replay(&mut self) -> Result<(), StoreError> {
-        self.roll_back()?;
-        if let Some(last_kept) = self.last_kept.take() {
-            self.commit_after = Some(last_kept);
-            self.is_in_trial = false;
-            return Err(BatchLost.into());
+        let last_kept = self.kept.last().copied();
+        self.abandon()?;
+        // A batch that has kept no call has lost nothing, so it goes on in a new transaction.
+        if last_kept.is_none() {
+            return Ok(());
         }
-        // A trial that has kept no call has lost nothing, so it goes on in a new transaction.
-        if std::mem::take(&mut self.is_in_trial) && self.begin_trial()? != TrialStart::Begun {
-            return Err(BatchLost.into());
-        }
-        Ok(())
+        self.commit_after = last_kept;
+        Err(BatchLost.into())
     }
 
-    fn roll_back(&mut self) -> Result<(), StoreError> {
+    /// Rolls back the whole transaction.
+    fn abandon(&mut self) -> Result<(), StoreError> {
+        self.kept.clear();
         self.dialect.abandon(self.host).map_err(|error| self.explain(&error))?;
         self.state = State::Reading;
         // The rollback restores the bookmark that was last written, unless the function has committed.
@@ -276,13 +270,9 @@ impl Store for SqlStore<'_> {
         Ok(self.tables.votes.clone())
     }
 
-    fn notes(&mut self) -> Result<String, StoreError> {
-        Ok(self.tables.notes.clone())
-    }
-
+    /// The savepoint itself is set in [`SqlStore::apply`], which knows the call.
     fn savepoint(&mut self) -> Result<(), StoreError> {
-        self.begin()?;
-        Ok(self.dialect.savepoint(self.host)?)
+        Ok(self.begin()?)
     }
 
     fn check(&mut self) -> Result<(), Failure> {
@@ -292,33 +282,21 @@ impl Store for SqlStore<'_> {
         Ok(())
     }
 
-    /// Accepts the changes of the call that has just succeeded, and decides when they are committed. `so_far` has the
-    /// bookmark and the records up to this call.
-    fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
-        assert!(!self.is_in_trial, "the calls of a trial are kept tentatively");
-        let order = so_far.records.last().map(|(_, record)| record.order());
-        match self.dialect.keep(self.host)? {
-            Kept::Shared if order.is_some_and(|order| self.must_commit_after(order)) => {
-                self.commit_before_next_call(so_far)
-            }
-            // The next call may run in the same transaction.
-            Kept::Shared => self.last_kept = order,
-            // This call may have left state in the transaction, which the next call must not see.
-            Kept::Last => self.commit_before_next_call(so_far),
-            // Only a commit checks this call's constraints, so it comes now, while the call can still fail.
-            Kept::IfItCommits => {
-                self.require_open()?;
-                self.dialect.commit(self.host, self.tables.writes(so_far))?;
-                self.note_written(so_far);
-                self.state = State::Closed;
-            }
-        }
-        Ok(())
+    fn keep(&mut self) -> Result<Kept, Failure> {
+        let kept = self.dialect.keep(self.host, self.kept.len())?;
+        self.kept.push(self.running);
+        Ok(if self.must_commit_after(self.running) { Kept::Last } else { kept })
     }
 
     fn undo(&mut self) -> Result<(), StoreError> {
-        match self.dialect.undo(self.host) {
+        match self.dialect.undo(self.host, self.kept.len()) {
             Ok(Undo::Done) => Ok(()),
+            // The calls get a savepoint each when they run again, so this loss does not repeat.
+            Ok(Undo::WithEarlierCalls) => {
+                self.kept.clear();
+                self.state = State::Unused;
+                Err(BatchLost.into())
+            }
             Ok(Undo::NeedsRollback) => self.roll_back_for_replay(),
             // A fault of this replica alone, such as a full disk, stops it.
             Err(error) if error.is_local() => Err(error.into()),
@@ -328,43 +306,23 @@ impl Store for SqlStore<'_> {
         }
     }
 
-    fn begin_trial(&mut self) -> Result<TrialStart, StoreError> {
-        assert!(!matches!(self.state, State::MustCommit(_)), "a trial begins after a commit");
-        self.begin()?;
-        assert!(self.last_kept.is_none(), "a trial begins after a commit");
-        let start = self.dialect.begin_trial(self.host)?;
-        self.is_in_trial = start == TrialStart::Begun;
-        if !self.is_in_trial {
+    fn roll_back(&mut self, count: usize) -> Result<usize, StoreError> {
+        if count < self.kept.len() {
+            match self.dialect.roll_back(self.host, count) {
+                Ok(Some(left)) => self.kept.truncate(left),
+                Ok(None) => self.abandon()?,
+                Err(error) if error.is_local() => return Err(error.into()),
+                Err(error) => return Err(self.explain(&error).into()),
+            }
+        }
+        if self.kept.is_empty() && self.state == State::Open {
             self.state = State::Unused;
         }
-        Ok(start)
+        Ok(self.kept.len())
     }
 
-    fn keep_tentatively(&mut self) -> Result<Tentative, Failure> {
-        let is_last = match self.dialect.keep_tentatively(self.host)? {
-            Kept::Shared => self.must_commit_after(self.running),
-            Kept::Last => true,
-            Kept::IfItCommits => return Ok(Tentative::NeedsOwnCommit),
-        };
-        self.last_kept = Some(self.running);
-        if is_last {
-            self.state = State::MustCommit(Vec::new());
-            return Ok(Tentative::KeptAsLast);
-        }
-        Ok(Tentative::Kept)
-    }
-
-    fn roll_back_trial(&mut self) -> Result<(), StoreError> {
-        self.is_in_trial = false;
-        self.last_kept = None;
-        match self.dialect.undo_trial(self.host) {
-            // The decided calls usually run again at once, and so need not wait for a new transaction.
-            Ok(Undo::Done) => self.state = State::Unused,
-            Ok(Undo::NeedsRollback) => self.roll_back()?,
-            Err(error) if error.is_local() => return Err(error.into()),
-            Err(error) => return Err(self.explain(&error).into()),
-        }
-        Ok(())
+    fn why_no_rerun(&mut self) -> Result<Option<String>, StoreError> {
+        Ok(self.dialect.why_no_rerun().map(String::from))
     }
 
     fn test_write(&mut self) -> Result<(), StoreError> {
@@ -373,11 +331,7 @@ impl Store for SqlStore<'_> {
     }
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
-        let mut writes = Vec::new();
-        match &mut self.state {
-            State::MustCommit(earlier) => writes.append(earlier),
-            _ => self.begin()?,
-        }
+        self.begin()?;
         if let Some(time) = commit.expire_before {
             self.expiry = Expiry::Before(time);
         }
@@ -385,12 +339,15 @@ impl Store for SqlStore<'_> {
         if let Expiry::Before(time) = self.expiry {
             self.expiry = self.tables.expire(self.host, time)?;
         }
-        writes.extend(self.tables.move_keys());
+        let mut writes = self.tables.move_keys();
         writes.extend(self.tables.writes(commit));
-        self.dialect.commit(self.host, writes)?;
-        self.note_written(commit);
-        self.state = State::Closed;
-        self.is_in_trial = false;
+        self.dialect.commit(self.host, &writes)?;
+        self.tables.note_written(commit);
+        if commit.records.last().is_some_and(|(_, record)| self.must_commit_after(record.order())) {
+            self.commit_after = None;
+        }
+        self.kept.clear();
+        self.state = State::Empty;
         Ok(())
     }
 

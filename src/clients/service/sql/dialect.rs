@@ -1,23 +1,14 @@
 //! What differs between databases. The default methods are standard SQL, for a database that is not known.
-use ordain::{Transaction, TrialStart};
+use ordain_session::shared::batch::Transaction;
 
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement};
 use super::tables::{IdSearch, Layout};
+use crate::store::Kept;
 
 pub(super) const SAVEPOINT: &str = "SAVEPOINT ordain_call";
 pub(super) const RELEASE: &str = "RELEASE SAVEPOINT ordain_call";
 pub(super) const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT ordain_call";
-
-/// What remains to do for a call whose function has returned.
-pub(super) enum Kept {
-    /// Nothing. The next call could not tell this transaction from a new one.
-    Shared,
-    /// It may have left state, so it must be committed before the next call runs.
-    Last,
-    /// Only a commit can check its constraints. It can still be undone if that fails.
-    IfItCommits,
-}
 
 /// What follows a run of the function.
 #[derive(PartialEq, Eq)]
@@ -37,12 +28,14 @@ pub(super) enum Checked {
 
 pub(super) enum Undo {
     Done,
+    /// The batch's calls shared a savepoint, so all are undone. The transaction is as `begin` has left it.
+    WithEarlierCalls,
     /// A return to a savepoint is not enough, so the whole transaction must be rolled back.
     NeedsRollback,
 }
 
-/// The steps of a transaction are `begin`, then for each call `savepoint` and `keep` or `undo`, then `commit`.
-/// A trial has `begin_trial` after `begin`, and `keep_tentatively` in place of `keep`.
+/// The steps of a transaction are `begin`, then for each run `before_run`, `after_run`, and `keep` or `undo`, then `commit`.
+/// `roll_back` may come between calls. An argument `kept` is the number of calls that the batch has kept so far.
 pub(super) trait Dialect {
     fn layout(&self) -> Layout {
         Layout { key_type: "BIGINT", insert: "INSERT", search: IdSearch::Index }
@@ -77,13 +70,9 @@ pub(super) trait Dialect {
         Ok(false)
     }
 
-    fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
+    /// Makes sure of a savepoint, as the last step before the function runs.
+    fn before_run(&mut self, host: &mut dyn Host, _call: &Transaction<'_>, _kept: usize) -> Sql<()> {
         host.run(SAVEPOINT)
-    }
-
-    /// The last step before the function runs.
-    fn before_run(&mut self, _host: &mut dyn Host, _call: &Transaction<'_>) -> Sql<()> {
-        Ok(())
     }
 
     /// The first step after it.
@@ -96,39 +85,30 @@ pub(super) trait Dialect {
         Ok(Checked::MayHaveEnded)
     }
 
-    /// Fails if a commit could fail after `check` has passed. Shards that commit together cannot risk that.
-    fn require_exact_checks(&self) -> Sql<()> {
-        Ok(())
-    }
-
-    /// If this fails, so does the call.
-    fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
+    /// Makes the same check, and adds the call to the batch. If this fails, so does the call.
+    fn keep(&mut self, host: &mut dyn Host, _kept: usize) -> Sql<Kept> {
         host.run(RELEASE)?;
         Ok(Kept::Shared)
     }
 
-    fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
+    fn undo(&mut self, host: &mut dyn Host, _kept: usize) -> Sql<Undo> {
         host.run(ROLL_BACK)?;
         host.run(RELEASE)?;
         Ok(Undo::Done)
     }
 
-    /// Begins a trial in a transaction that has no calls yet.
-    fn begin_trial(&mut self, _host: &mut dyn Host) -> Sql<TrialStart> {
-        let reason = "speculation needs a rollback that undoes all effects, which the library can rely on only in \
-            SQLite and in PostgreSQL 12 or later";
-        Ok(TrialStart::Unsupported(reason.to_owned()))
+    /// Undoes the kept calls after the first `count` or fewer, and returns how many are left. With 0, the transaction
+    /// is as `begin` has left it. With `None`, there is no such savepoint, and `abandon` follows.
+    fn roll_back(&mut self, _host: &mut dyn Host, _count: usize) -> Sql<Option<usize>> {
+        Ok(None)
     }
 
-    /// Both `check` and `keep`.
-    fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
-        self.check(host)?;
-        self.keep(host)
-    }
-
-    /// Undoes all calls of a trial. After `Undo::Done`, the transaction is as `begin` has left it.
-    fn undo_trial(&mut self, _host: &mut dyn Host) -> Sql<Undo> {
-        Ok(Undo::NeedsRollback)
+    /// See [`Store::why_no_rerun`](crate::Store::why_no_rerun). It holds for the latest batch.
+    fn why_no_rerun(&self) -> Option<&str> {
+        Some(
+            "speculation needs a rollback that undoes all effects, which the library can rely on only in SQLite and \
+             in PostgreSQL 12 or later",
+        )
     }
 
     /// Rolls back a transaction that has only taken the lock.
@@ -146,20 +126,19 @@ pub(super) trait Dialect {
         Ok(())
     }
 
-    /// Runs `writes`, and makes this and all earlier transactions durable.
-    fn commit(&mut self, host: &mut dyn Host, writes: Vec<Statement>) -> Sql<()> {
+    /// Runs `writes`, and makes the transaction durable. It may begin the next one, which then holds nothing.
+    fn commit(&mut self, host: &mut dyn Host, writes: &[Statement]) -> Sql<()> {
         self.end_calls(host)?;
-        for write in &writes {
+        for write in writes {
             self.write(host, write)?;
         }
         host.commit()
     }
+}
 
-    /// Both steps amid a batch, where the commit need not be durable yet.
-    fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<Statement>, lock: &Statement) -> Sql<()> {
-        self.commit(host, writes)?;
-        self.begin(host, lock)
-    }
+/// Whether another shard may fail this call after the batch has kept it.
+pub(super) fn names_several(call: &Transaction<'_>) -> bool {
+    call.parts().len() > 1
 }
 
 pub(super) fn require_lock(is_locked: bool) -> Sql<()> {

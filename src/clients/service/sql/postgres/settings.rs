@@ -4,8 +4,8 @@
 //! application has invented, so those could not be set again. Their names are learned from the code that sets them.
 use std::collections::BTreeSet;
 
-use crate::serve::host::{Host, Sql};
-use crate::serve::statements::{invented_settings, unqualified_words};
+use crate::sql::host::{Host, Sql};
+use crate::sql::statements::{invented_settings, unqualified_words};
 
 const INVENTED_MAX: usize = 256;
 

@@ -1,7 +1,7 @@
 //! Decides when calls run without a savepoint each.
 //!
-//! A savepoint costs a fifth of a short call. So while no call fails there are none, and a failure then rolls back the
-//! batch, which runs again with savepoints.
+//! A savepoint costs a fifth of a short call. So while nothing is undone, a batch's calls share one. A failure, here or
+//! at another shard, then rolls back the batch, which runs again with a savepoint for each call.
 //!
 //! **Limit.** Each lost batch doubles the streak that is needed. So however calls fail, a process loses
 //! [`DOUBLINGS_MAX`] batches, and then at most one in 65,536 calls.

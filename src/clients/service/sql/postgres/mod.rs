@@ -2,16 +2,15 @@
 //! ban on an enum's new value. But a commit for each call would halve the rate.
 //!
 //! So calls share a transaction only while their [statements](super::statements), and the schema's code that those
-//! [reach](reach), can leave nothing but rows and [deferred checks](constraints). Otherwise each is
-//! committed before the next runs, and the batch's last commit syncs them all.
+//! [reach](reach), can leave nothing but rows and [deferred checks](constraints). Any other call ends its batch.
 //! Such a call is also followed by a reset of [the session](session), and uses no prepared statement: it may
 //! have changed what a name means.
 //!
 //! Round trips take most of the time, so a step sends its statements together. During a [streak](super::streak), calls
 //! about rows share the savepoint with which their batch begins, and the library sends nothing between them.
 //!
-//! **Invariant.** Calls share only a batch's first transaction. A replica that loses its batch takes all earlier
-//! commits for durable, and those amid a batch are not.
+//! **Invariant.** Between two calls, the innermost savepoint is the next call's. The [marks](super::marks) are the
+//! savepoints of earlier calls, which were not released. All have the same name.
 //!
 //! | file | job |
 //! |---|---|
@@ -31,7 +30,7 @@ mod settings;
 
 use std::collections::BTreeSet;
 
-use ordain::{Transaction, TrialStart};
+use ordain_session::shared::batch::Transaction;
 
 use self::constraints::{
     ANY_DEFERRED_TRIGGER, Deferred, INITIAL_MODES, TRIGGER_CHANGES, check_constraints, remember_modes,
@@ -41,17 +40,20 @@ use self::reach::{SCHEMA_CODE, SchemaCode};
 use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences};
 use self::session::Session;
 use super::dialect::{
-    Checked, Dialect, Kept, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, not_deterministic, require_lock,
+    Checked, Dialect, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, names_several, not_deterministic, require_lock,
 };
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement, columns};
+use super::marks::{Mark, Marks};
 use super::own_commits::{OwnCommits, Reason};
+use super::rows::BYTES_MAX;
 use super::statements::{Effects, Statements, hazards_of, reads_drawn_numbers};
 use super::streak::Streak;
 use super::tables::OPEN;
+use crate::store::Kept;
 
-const BEGIN_TRIAL: &str = "SAVEPOINT ordain_trial";
-const UNDO_TRIAL: &str = "ROLLBACK TO SAVEPOINT ordain_trial; RELEASE SAVEPOINT ordain_trial";
+/// It saves the round trip in which the driver would begin the next transaction.
+const COMMIT: &str = "COMMIT AND CHAIN";
 /// A cursor `WITH HOLD` would run its query at the commit, and outlast the call.
 const CLOSE_CURSORS: &str = "CLOSE ALL";
 const BOOKMARK: &str = "(SELECT bookmark FROM ordain_progress WHERE participant >= 0)";
@@ -91,23 +93,14 @@ fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
     )))
 }
 
-/// What a return to the savepoint would undo, besides the running call.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Savepoint {
-    /// Nothing. Each call that is kept sets a new one.
-    OfCall,
-    /// Nothing yet, but calls may share it. Only a batch's first transaction begins so.
-    Shareable,
-    /// All calls of the batch.
-    Shared,
-}
-
 /// What is known of the function's last run.
 struct LastRun {
     /// Why it may have left more than rows, by itself or through the schema's code.
     reason_for_commit: Option<Reason>,
     /// Whether its statements have named code of the schema that may do so.
     has_named_stateful_code: bool,
+    /// Whether calls that were kept have run since its savepoint.
+    shares_savepoint: bool,
     /// Whether the transaction is surely open, and no error has aborted it.
     is_transaction_sound: bool,
 }
@@ -124,7 +117,7 @@ struct Batch {
     /// Why none of its further calls can share a commit.
     reason_for_commits: Option<Reason>,
     deferred: Deferred,
-    /// Whether the schema had a deferred constraint trigger after the last kept call.
+    /// Whether the schema has a deferred constraint trigger.
     has_deferred_triggers: bool,
     /// Whether a kept call has left the constraints in an imitation of their initial modes.
     are_modes_imitated: bool,
@@ -134,13 +127,21 @@ struct Batch {
     trigger_changes: String,
     /// Whether all sequences can be set back, and none has a cache. Only then may its calls share a savepoint.
     has_plain_sequences: bool,
-    /// The sequences at the beginning of its first transaction, for as long as that is open.
-    first_sequences: Option<Sequences>,
+    /// The sequences at its beginning.
+    first_sequences: Sequences,
+    /// Whether its calls may go on sharing the savepoint with which it has begun.
+    may_share: bool,
+    /// How many calls were kept before the innermost savepoint. A return to that undoes any others.
+    kept_before_savepoint: usize,
+    /// Whether that savepoint is worth keeping as a mark, as it is before a call to several shards.
+    is_savepoint_wanted: bool,
+    marks: Marks<Sequences>,
+    /// Whether its last call may have done more than change rows. No savepoint follows that call.
+    has_ended: bool,
 }
 
 pub(super) struct Postgres {
     streak: Streak,
-    savepoint: Savepoint,
     /// The statement that follows each new savepoint, and each return to one. See [`remember_modes`].
     remember_modes: String,
     /// Whether a call has ever been undone that could have changed the modes. Until then, the savepoints between calls
@@ -154,6 +155,10 @@ pub(super) struct Postgres {
     stored_sequences: String,
     /// The sequences that number another program's rows.
     shared_sequences: BTreeSet<String>,
+    /// Why calls that are rolled back would draw other values from a sequence when they run again.
+    why_no_rerun: Option<String>,
+    /// Whether a look-up may have left a setting of the planner in the open transaction.
+    has_planner_setting: bool,
     /// Each batch asks anew, since another connection may have changed the schema.
     batch: Batch,
     last_run: LastRun,
@@ -180,7 +185,6 @@ struct Survey {
 /// What a reset of the session has found.
 struct Found {
     has_sequences: bool,
-    has_deferred_triggers: bool,
     catalog_changes: String,
 }
 
@@ -190,7 +194,6 @@ impl Postgres {
         let session = Session::read(host)?;
         Ok(Self {
             streak: Streak::default(),
-            savepoint: Savepoint::OfCall,
             remember_modes: String::new(),
             has_needed_modes: false,
             plans: Plans::new(session.has_prepared()),
@@ -199,10 +202,13 @@ impl Postgres {
             sequences: Sequences::default(),
             stored_sequences: String::new(),
             shared_sequences: BTreeSet::new(),
+            why_no_rerun: None,
+            has_planner_setting: false,
             batch: Batch::default(),
             last_run: LastRun {
                 reason_for_commit: Some(Reason::Unseen),
                 has_named_stateful_code: false,
+                shares_savepoint: false,
                 is_transaction_sound: false,
             },
             survey_query: format!(
@@ -245,16 +251,13 @@ impl Postgres {
         format!("{SAVEPOINT}; {}", self.remember_modes)
     }
 
-    /// Prepares for the first call of a batch's first transaction.
-    const fn expect_first_call(&mut self) {
-        // If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run
-        // again. Deferred constraints need a round trip after each call anyway.
-        let may_share = self.batch.has_plain_sequences && !self.batch.deferred.has_any();
-        self.savepoint = if may_share { Savepoint::Shareable } else { Savepoint::OfCall };
+    /// Whether the innermost savepoint is shared by calls that were kept.
+    const fn is_shared(&self, kept: usize) -> bool {
+        self.batch.kept_before_savepoint < kept
     }
 
-    /// Why calls that were kept would draw other values from a sequence if they were rolled back and ran again.
-    fn why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
+    /// The value for [`Self::why_no_rerun`].
+    fn find_why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
         if let Some(name) = self.shared_sequences.first() {
             return Ok(Some(format!(
                 "sequence `{name}` cannot be reset: it was used for rows inserted outside your function. Insert rows \
@@ -273,13 +276,13 @@ impl Postgres {
     }
 
     /// Why the schema's deferred constraints need a commit after each call.
-    fn reason_in_constraints(&self, host: &mut dyn Host) -> Sql<Option<Reason>> {
-        Ok(match &self.batch.deferred {
+    fn reason_in_constraints(&self) -> Option<Reason> {
+        match &self.batch.deferred {
             Deferred::None => None,
             Deferred::Inimitable(name) => Some(Reason::Constraint(name.clone())),
             // A migration that meets the imitated modes makes the earlier calls run again.
-            Deferred::Imitate(_) => self.why_no_rerun(host)?.map(Reason::NoRerun),
-        })
+            Deferred::Imitate(_) => self.why_no_rerun.clone().map(Reason::NoRerun),
+        }
     }
 
     /// Whether the last run may have made a constraint, which the imitated modes would have deferred by mistake.
@@ -291,10 +294,19 @@ impl Postgres {
         Ok(trigger_changes != self.batch.trigger_changes)
     }
 
-    /// Sets the sequences back to where they were before the batch, whose calls have just been rolled back.
-    fn rewind_batch(&mut self, host: &mut dyn Host) -> Sql<()> {
-        let Some(first) = &self.batch.first_sequences else { return Ok(()) };
-        self.sequences.rewind_to(host, first, &mut self.shared_sequences)
+    /// Reads where the calls that share a savepoint have left the sequences.
+    fn catch_up_with_sequences(&mut self, host: &mut dyn Host) -> Sql<()> {
+        if !self.batch.may_share || self.batch.has_ended || self.sequences.is_empty() {
+            return Ok(());
+        }
+        self.read_sequences_after(host, "")
+    }
+
+    /// Runs `statements`, which end with a semicolon, and notes the numbers that calls about rows have drawn.
+    fn read_sequences_after(&mut self, host: &mut dyn Host, statements: &str) -> Sql<()> {
+        let query = self.sequences.last_values_query();
+        let last_values = host.value(&format!("{statements} {FORGET_NUMBERS}; {query}"))?;
+        self.sequences.advance(&last_values.unwrap_or_default())
     }
 
     /// The statement that stores the sequences' positions, with the bookmark for which they hold.
@@ -316,36 +328,42 @@ impl Postgres {
         let Some(update) = self.store_sequences() else { return Ok(()) };
         // The lock has marked the bookmark as open, which no commit may store. So the lock is rolled back first. A
         // rollback moves no sequence.
-        let statements = vec!["ROLLBACK AND CHAIN".into(), update, "COMMIT AND CHAIN".into()];
-        self.lock_after(host, statements, lock)
-    }
-
-    /// Runs `statements`, takes the lock, and sets the first call's savepoint.
-    fn lock_after(&mut self, host: &mut dyn Host, mut statements: Vec<String>, lock: &Statement) -> Sql<()> {
+        let (lock, savepoint) = (lock.inlined(), self.new_savepoint());
         // Some drivers give only the last statement's result, so a query tells whether the lock has changed its row.
-        statements.push(format!("{}; {}; SELECT {BOOKMARK}", lock.inlined(), self.new_savepoint()));
-        let bookmark = host.value(&statements.join("; "))?;
+        let bookmark =
+            host.value(&format!("ROLLBACK AND CHAIN; {update}; {COMMIT}; {lock}; {savepoint}; SELECT {BOOKMARK}"))?;
         require_lock(bookmark.is_some_and(|bookmark| bookmark.starts_with(OPEN)))
     }
 
     /// Keeps a call that has only changed rows. Checks its deferred constraints, and sets the next call's savepoint.
-    fn keep_rows(&mut self, host: &mut dyn Host) -> Sql<()> {
+    fn keep_rows(&mut self, host: &mut dyn Host, kept: usize) -> Sql<()> {
         // If the next call needs the modes after all, the batch must be able to run again.
         let may_forget_modes = !self.has_needed_modes && self.batch.has_plain_sequences;
         self.batch.has_forgetful_savepoint |= may_forget_modes;
         let savepoint = if may_forget_modes { SAVEPOINT.to_owned() } else { self.new_savepoint() };
+        let Batch { kept_before_savepoint, is_savepoint_wanted, .. } = self.batch;
+        let mark = (is_savepoint_wanted && self.batch.marks.has_room_at(kept_before_savepoint))
+            .then(|| Mark { kept: kept_before_savepoint, state: self.sequences.clone() });
+        let release = if mark.is_some() { String::new() } else { format!("{RELEASE}; ") };
         let check = check_constraints(self.batch.has_deferred_triggers);
         let statements = match &self.batch.deferred {
             // A failed check comes before the release, so the call can still be undone.
-            Deferred::Imitate(modes) => format!("{check}; {RELEASE}; {modes}; {savepoint}"),
-            Deferred::None | Deferred::Inimitable(_) => format!("{RELEASE}; {savepoint}"),
+            Deferred::Imitate(modes) => format!("{check}; {release}{modes}; {savepoint};"),
+            Deferred::None | Deferred::Inimitable(_) => format!("{release}{savepoint};"),
         };
         if self.sequences.is_empty() {
-            return host.run_savepoint_command(&statements);
+            host.run_command(&statements)?;
+        } else {
+            self.read_sequences_after(host, &statements)?;
         }
-        let query = self.sequences.last_values_query();
-        let last_values = host.value(&format!("{statements}; {FORGET_NUMBERS}; {query}"))?;
-        self.sequences.advance(&last_values.unwrap_or_default())
+        if let Some(mark) = mark {
+            self.batch.marks.push(mark);
+        }
+        self.batch.may_share = false;
+        self.batch.kept_before_savepoint = kept + 1;
+        self.batch.is_savepoint_wanted = false;
+        self.batch.are_modes_imitated = self.batch.deferred.has_any();
+        Ok(())
     }
 
     /// Keeps a call that may have changed more than rows. Checks its deferred constraints, releases its savepoint, and
@@ -356,9 +374,7 @@ impl Postgres {
         let steps = [check, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
         let found = self.reset_session_after(host, &steps.join("; "))?;
         self.plans.on_kept(found.catalog_changes);
-        // The call may have been a migration, after which the survey no longer holds.
-        self.batch.reason_for_commits = Some(Reason::EarlierCall);
-        self.batch.has_deferred_triggers = found.has_deferred_triggers;
+        self.batch.has_ended = true;
         // Its savepoint is released, so the call can no longer be undone alone, and an error here is fatal.
         self.sequences = Sequences::read_if(host, found.has_sequences).map_err(Exception::fatal)?;
         Ok(())
@@ -368,22 +384,17 @@ impl Postgres {
     fn reset_session_after(&self, host: &mut dyn Host, statements: &str) -> Sql<Found> {
         let Session { reset, leftovers, .. } = &self.session;
         let discard = if self.plans.keep_constants() { "DISCARD PLANS; " } else { "" };
-        let [any_sequence, catalog_changes, deferring, drops] = one_row(
+        let [any_sequence, catalog_changes, drops] = one_row(
             host,
             &format!(
                 "{statements}; {reset}; {discard}SELECT {ANY_SEQUENCE} AS sequences, {CATALOG_CHANGES} AS changes, \
-                 {ANY_DEFERRED_TRIGGER} AS deferring, \
                  (SELECT string_agg(command, '; ') FROM ({leftovers}) AS leftovers (command)) AS drops"
             ),
         )?;
         if !drops.is_empty() {
             host.run(&drops).map_err(Exception::fatal)?;
         }
-        Ok(Found {
-            has_sequences: !any_sequence.is_empty(),
-            has_deferred_triggers: !deferring.is_empty(),
-            catalog_changes,
-        })
+        Ok(Found { has_sequences: !any_sequence.is_empty(), catalog_changes })
     }
 
     /// Notes what the schema's own code needs of the session.
@@ -413,6 +424,7 @@ impl Postgres {
             reason_for_commit,
             has_named_stateful_code: stateful_code.is_some(),
             is_transaction_sound: statements.is_transaction_sound,
+            ..self.last_run
         };
         if self.last_run.effects() == Effects::Any && self.session.settings.may_call_extension(texts) {
             self.session.settings.learn_loaded(host)?;
@@ -462,6 +474,7 @@ impl Dialect for Postgres {
         if let Some(update) = self.store_sequences() {
             host.run(&update)?;
         }
+        self.why_no_rerun = self.find_why_no_rerun(host)?;
         host.run(&format!("{FORGET_NUMBERS}; {CLOSE_CURSORS}"))
     }
 
@@ -490,7 +503,8 @@ impl Dialect for Postgres {
     /// Begins a batch's transaction. Runs `lock`, which locks out other replicas on this database, and sets the first
     /// savepoint. Then catches up with what other connections have done to the schema and the SQL sequences.
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
-        host.run(&format!("{}; {}", lock.inlined(), self.new_savepoint()))?;
+        let end_look_up = if std::mem::take(&mut self.has_planner_setting) { "COMMIT AND CHAIN; " } else { "" };
+        host.run_command(&format!("{end_look_up}{}; {}", lock.inlined(), self.new_savepoint()))?;
         let survey = self.survey(host)?;
         require_lock(survey.has_lock)?;
         self.plans.on_begin(&survey.schema_hash, survey.catalog_changes);
@@ -506,39 +520,41 @@ impl Dialect for Postgres {
         }
 
         self.batch = Batch {
-            reason_for_commits: None,
             deferred: Deferred::read(host, &survey.initial_modes)?,
             has_deferred_triggers: survey.has_deferred_triggers,
-            are_modes_imitated: false,
-            has_forgetful_savepoint: false,
             trigger_changes: survey.trigger_changes,
             has_plain_sequences: self.sequences.can_rewind_all(&survey.sequence_count)
                 && self.shared_sequences.is_empty(),
-            first_sequences: Some(self.sequences.clone()),
+            first_sequences: self.sequences.clone(),
+            // The first one always stays, since a rollback of the whole transaction costs much more.
+            is_savepoint_wanted: true,
+            ..Batch::default()
         };
+        self.why_no_rerun = self.find_why_no_rerun(host)?;
         self.batch.reason_for_commits =
-            if survey.has_temporary { Some(Reason::TemporaryTable) } else { self.reason_in_constraints(host)? };
-        self.expect_first_call();
+            if survey.has_temporary { Some(Reason::TemporaryTable) } else { self.reason_in_constraints() };
+        // If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run
+        // again. Deferred constraints need a round trip after each call anyway.
+        self.batch.may_share =
+            self.streak.is_long() && self.batch.has_plain_sequences && !self.batch.deferred.has_any();
         Ok(())
     }
 
+    /// The next batch goes on in this transaction, which saves it two round trips.
     fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
         if query.values.len() == 1 {
-            // The next call goes on in this transaction, which saves it two round trips.
             return host.query(&query.inlined());
         }
-        // For many ids the planner would read the whole table. The commit ends the setting.
-        let rows = host.query(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))?;
-        host.run("COMMIT AND CHAIN")?;
-        Ok(rows)
+        // For many ids the planner would read the whole table.
+        self.has_planner_setting = true;
+        host.query(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))
     }
 
     /// The steps that come before this one leave a savepoint.
-    fn savepoint(&mut self, _host: &mut dyn Host) -> Sql<()> {
-        Ok(())
-    }
-
-    fn before_run(&mut self, host: &mut dyn Host, call: &Transaction<'_>) -> Sql<()> {
+    fn before_run(&mut self, host: &mut dyn Host, call: &Transaction<'_>, kept: usize) -> Sql<()> {
+        assert!(!self.batch.has_ended, "no call follows the last one of a batch");
+        self.batch.is_savepoint_wanted |= names_several(call);
+        self.last_run.shares_savepoint = self.is_shared(kept);
         if self.plans.refresh(host, &self.remember_modes)? == Schema::New {
             self.learn_schema(host)?;
         }
@@ -565,7 +581,7 @@ impl Dialect for Postgres {
             self.streak.end();
         }
         // `currval` is not cleared between calls that share a savepoint.
-        let may_have_read_others = may_have_read_currval && self.savepoint == Savepoint::Shared;
+        let may_have_read_others = may_have_read_currval && self.last_run.shares_savepoint;
         let has_prepared_wrongly = could_prepare && self.last_run.has_named_stateful_code;
         let has_wrong_modes = match self.has_met_imitated_modes(host) {
             // An error of the call has aborted the transaction. `undo` follows, and asks again.
@@ -577,9 +593,8 @@ impl Dialect for Postgres {
         self.plans.after_run(host, so_far, self.last_run.effects(), raised)
     }
 
-    /// What this does to the constraints' modes ends in `keep` or `undo`.
+    /// What this does to the constraints' modes ends in `undo`.
     fn check(&mut self, host: &mut dyn Host) -> Sql<Checked> {
-        self.streak.end();
         let check = check_constraints(self.batch.has_deferred_triggers);
         if self.last_run.effects() == Effects::Any || !self.last_run.is_transaction_sound {
             // The library reads its bookmark next, whatever role or path the call has set.
@@ -587,41 +602,33 @@ impl Dialect for Postgres {
             return Ok(Checked::MayHaveEnded);
         }
         if self.batch.deferred.has_any() {
-            host.run_savepoint_command(check)?;
+            host.run_command(check)?;
         }
         Ok(Checked::StillOpen)
     }
 
-    /// Accepts the changes of a call that has succeeded. The result is about the transaction, not the savepoint: with
-    /// `Kept::Shared` the next call may run in the same transaction, and with `Kept::Last` a commit must come first.
-    fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
+    fn keep(&mut self, host: &mut dyn Host, kept: usize) -> Sql<Kept> {
         if let Some(reason) = self.last_run.reason_for_commit.clone() {
             // The call may have left state that only a commit ends, such as a `SET LOCAL`.
             self.keep_with_unknown_effects(host)?;
-            self.own_commits.note(&reason);
-            self.savepoint = Savepoint::OfCall;
+            self.own_commits.note(host, &reason);
             return Ok(Kept::Last);
         }
         // A new savepoint after each call costs a round trip. After a long streak of successful calls it is skipped, at
         // the risk that a failure undoes the whole batch. A batch that has a savepoint for each call stays that way.
-        let skips_savepoint = self.streak.is_long() && self.savepoint != Savepoint::OfCall;
-        if skips_savepoint {
-            self.savepoint = Savepoint::Shared;
-        } else {
-            // This releases the savepoint, and sets a new one for the next call.
-            self.keep_rows(host)?;
-            self.savepoint = Savepoint::OfCall;
-            self.batch.are_modes_imitated = self.batch.deferred.has_any();
+        if !(self.batch.may_share && self.streak.is_long()) {
+            self.keep_rows(host, kept)?;
         }
         self.streak.extend();
         Ok(Kept::Shared)
     }
 
-    fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
+    fn undo(&mut self, host: &mut dyn Host, kept: usize) -> Sql<Undo> {
         self.streak.end();
+        self.batch.may_share = false;
         let roll_back = format!("{ROLL_BACK}; {}", self.remember_modes);
         if self.last_run.effects() == Effects::Rows {
-            host.run_savepoint_command(&roll_back)?;
+            host.run_command(&roll_back)?;
         } else {
             // A rollback ends no advisory lock, and drops no prepared statement.
             let found = self.reset_session_after(host, &roll_back)?;
@@ -632,10 +639,10 @@ impl Dialect for Postgres {
             self.sequences.rewind(host).map_err(Exception::fatal)?;
             host.run(FORGET_NUMBERS)?;
         }
-        if self.savepoint == Savepoint::Shared {
-            // The return to the savepoint has undone the batch's earlier calls too, so they must run again.
+        if self.is_shared(kept) {
             self.streak.note_lost_batch();
-            return Ok(Undo::NeedsRollback);
+            self.plans.on_rows_rolled_back();
+            return Ok(Undo::WithEarlierCalls);
         }
         let may_have_left_modes = self.last_run.effects() == Effects::Any && self.batch.has_forgetful_savepoint;
         if may_have_left_modes || self.has_met_imitated_modes(host)? {
@@ -645,78 +652,60 @@ impl Dialect for Postgres {
         Ok(Undo::Done)
     }
 
-    fn begin_trial(&mut self, host: &mut dyn Host) -> Sql<TrialStart> {
-        if let Some(reason) = self.why_no_rerun(host)? {
-            return Ok(TrialStart::Unsupported(reason));
-        }
-        let Self { remember_modes, .. } = &*self;
-        host.run_savepoint_command(&format!("{RELEASE}; {BEGIN_TRIAL}; {remember_modes}; {}", self.new_savepoint()))?;
-        Ok(TrialStart::Begun)
-    }
-
-    /// `keep` checks all that `check` does.
-    fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
-        self.keep(host)
-    }
-
-    fn undo_trial(&mut self, host: &mut dyn Host) -> Sql<Undo> {
-        if self.batch.reason_for_commits == Some(Reason::EarlierCall) {
+    fn roll_back(&mut self, host: &mut dyn Host, count: usize) -> Sql<Option<usize>> {
+        self.streak.end();
+        if self.batch.has_ended {
             // The last call may have been a migration, so the driver must forget its statements.
-            return Ok(Undo::NeedsRollback);
+            return Ok(None);
         }
-        self.end_calls(host)?;
-        host.run_savepoint_command(&format!("{UNDO_TRIAL}; {}", self.new_savepoint()))?;
-        self.rewind_batch(host)?;
+        self.catch_up_with_sequences(host)?;
+        let (mark, levels) = if std::mem::take(&mut self.batch.may_share) {
+            if count > 0 {
+                self.streak.note_lost_batch();
+            }
+            (Mark { kept: 0, state: self.batch.first_sequences.clone() }, 0)
+        } else {
+            let Some((mark, later)) = self.batch.marks.take_back_to(count) else { return Ok(None) };
+            (mark, later + 1)
+        };
+        // Each savepoint is undone before its release, since a release would forget the modes that it has saved.
+        let inner = format!("{ROLL_BACK}; {RELEASE}; ").repeat(levels);
+        host.run_command(&format!("{inner}{ROLL_BACK}; {}", self.remember_modes))?;
+        self.sequences.rewind_to(host, &mark.state, &mut self.shared_sequences)?;
         self.plans.on_rows_rolled_back();
-        self.batch.are_modes_imitated = false;
+        self.batch.kept_before_savepoint = mark.kept;
+        self.batch.is_savepoint_wanted = true;
+        self.batch.are_modes_imitated &= mark.kept > 0;
+        self.batch.has_forgetful_savepoint &= mark.kept > 0;
         self.batch.has_plain_sequences &= self.shared_sequences.is_empty();
-        self.expect_first_call();
-        Ok(Undo::Done)
+        Ok(Some(mark.kept))
+    }
+
+    fn why_no_rerun(&self) -> Option<&str> {
+        self.why_no_rerun.as_deref()
     }
 
     fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
+        self.plans.on_rows_rolled_back();
         // An ordinary rollback would make psycopg forget its prepared statements.
-        host.run_savepoint_command("ROLLBACK AND CHAIN")
+        host.run_command("ROLLBACK AND CHAIN")
     }
 
     fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
         host.rollback()?;
         self.plans.on_lost_batch();
-        self.rewind_batch(host)
+        self.sequences.rewind_to(host, &self.batch.first_sequences, &mut self.shared_sequences)
     }
 
-    fn end_calls(&mut self, host: &mut dyn Host) -> Sql<()> {
-        if self.savepoint == Savepoint::Shared && !self.sequences.is_empty() {
-            // This reads where the calls have left the sequences.
-            self.keep_rows(host)?;
+    fn commit(&mut self, host: &mut dyn Host, writes: &[Statement]) -> Sql<()> {
+        self.catch_up_with_sequences(host)?;
+        let mut text = String::new();
+        for write in writes.iter().map(Statement::inlined).chain(self.store_sequences()) {
+            if text.len() > BYTES_MAX {
+                host.run_command(&std::mem::take(&mut text))?;
+            }
+            text.extend([&write, "; "]);
         }
-        self.savepoint = Savepoint::OfCall;
-        Ok(())
-    }
-
-    fn commit(&mut self, host: &mut dyn Host, writes: Vec<Statement>) -> Sql<()> {
-        self.end_calls(host)?;
-        let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
-        writes.extend(self.store_sequences());
-        host.run(&writes.join("; "))?;
-        host.commit()
-    }
-
-    fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<Statement>, lock: &Statement) -> Sql<()> {
-        if self.batch.reason_for_commits != Some(Reason::EarlierCall) {
-            // This commit only protects calls from a rollback. The next ones may share a transaction, as in a new
-            // batch.
-            self.commit(host, writes)?;
-            return self.begin(host, lock);
-        }
-        self.end_calls(host)?;
-        let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
-        writes.extend(self.store_sequences());
-        self.batch.are_modes_imitated = false;
-        self.batch.has_forgetful_savepoint = false;
-        self.batch.first_sequences = None;
-        // This commit need not wait for the disk: the batch's last one syncs it too.
-        writes.push("SET LOCAL synchronous_commit = off; COMMIT AND CHAIN".into());
-        self.lock_after(host, writes, lock)
+        host.run_command(&(text + COMMIT))
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! **Invariant**: each call finds the connection as `serve` has found it, so a restart changes nothing.
 //! **Why not `DISCARD ALL`.** It cannot run in a transaction, and would also drop what the program has set up.
-use ordain::Transaction;
+use ordain_session::shared::batch::Transaction;
 
 use super::settings::Settings;
-use crate::serve::host::{Host, Sql};
-use crate::serve::statements::{preparation, uses_random};
+use crate::sql::host::{Host, Sql};
+use crate::sql::statements::{preparation, uses_random};
 
 /// For each advisory lock that the program holds, the end of a function's name and its arguments.
 const LOCKS: &str = "SELECT concat(CASE WHEN mode = 'ShareLock' THEN '_shared' END, CASE objsubid \

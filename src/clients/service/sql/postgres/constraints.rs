@@ -5,7 +5,7 @@
 //! The check sets all constraints to immediate, and no command returns to the initial modes. So they are *imitated*:
 //! all are deferred, and then the initially immediate ones are named. A constraint that a later call creates would be
 //! deferred too, whatever it declares. Such a call therefore runs again, in a transaction of its own.
-use crate::serve::host::{Host, Sql};
+use crate::sql::host::{Host, Sql};
 
 const CHECK_ALL: &str = "SET CONSTRAINTS ALL IMMEDIATE";
 /// A commit runs deferred triggers while the deferred keys are still deferred, so a trigger may write a child before

@@ -7,9 +7,8 @@
 //! hexadecimal. Unlike an oid, it is the same in a copy from `pg_dump`.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::serve::faults::Exception;
-use crate::serve::host::{Host, Sql, parse};
-use crate::shared::warnings;
+use crate::sql::faults::Exception;
+use crate::sql::host::{Host, Sql, parse};
 
 /// Forgets `currval`, `lastval` and cached numbers, which a restart would lose.
 pub(super) const FORGET_NUMBERS: &str = "DISCARD SEQUENCES";
@@ -177,7 +176,7 @@ impl Sequences {
             let stored = Position { value: parse(value)?, is_called: parse(is_called)? };
             let Some(sequence) = self.0.get_mut(key).filter(|it| it.position != stored) else { continue };
             if sequence.has_rows_after(host, stored)? {
-                sequence.add_to(shared);
+                sequence.add_to(host, shared);
             } else {
                 sequence.set(host, stored)?;
             }
@@ -200,13 +199,13 @@ impl Sequences {
             // Another connection's open transaction may have rows that do not show yet. It is looked for before the
             // committed rows, so that a transaction which commits between the two checks is not missed.
             if sequence.is_in_use(host)? || sequence.has_rows_after(host, before.position)? {
-                sequence.add_to(shared);
+                sequence.add_to(host, shared);
                 continue;
             }
             sequence.set(host, before.position)?;
             // `setval` may also set this connection's `currval`, which the next call must not see.
             host.run(FORGET_NUMBERS)?;
-            warnings::push(&format!(
+            host.warn(&format!(
                 "another connection has moved sequence `{}`, so the replica is resetting it; change the sequence only \
                  through calls",
                 sequence.name
@@ -233,9 +232,9 @@ impl Sequence {
         Ok(())
     }
 
-    fn add_to(&self, shared: &mut BTreeSet<String>) {
+    fn add_to(&self, host: &mut dyn Host, shared: &mut BTreeSet<String>) {
         shared.insert(self.name.clone());
-        warnings::push(&format!(
+        host.warn(&format!(
             "sequence `{}` was used for rows inserted outside your function. The replica therefore cannot reset the \
              sequence after a rollback, and replicas may get different values from it. Insert rows only through \
              calls",

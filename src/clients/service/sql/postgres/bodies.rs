@@ -1,7 +1,7 @@
 //! Tells from the body of a stored function, in SQL or PL/pgSQL, whether it may do more than change rows.
 //!
 //! Comments and literals cannot run, unless a command such as `EXECUTE` or `DO` runs them. So they are left out.
-use crate::serve::statements::{identifiers, stateful_word};
+use crate::sql::statements::{identifiers, stateful_word};
 
 /// Words that show a command which does more than change rows, wherever they stand.
 const COMMAND_WORDS: [&str; 11] =

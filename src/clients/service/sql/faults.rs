@@ -4,7 +4,7 @@
 //! their votes. So the list need not be complete, but it must have nothing that a caller's data can cause.
 use std::fmt;
 
-use ordain::Failure;
+use crate::store::Failure;
 
 /// A conflict with another connection, a deadlock, a full disk, a lock timeout, an I/O error, and damage to
 /// a table or an index. A lost connection needs no entry, since it also fails the undo.
@@ -137,9 +137,18 @@ impl From<Exception> for Failure {
     }
 }
 
-impl From<Exception> for crate::error::Error {
+/// Why a replica cannot start on a connection.
+#[derive(Debug)]
+pub enum OpenError {
+    /// The program has passed an unsuitable connection.
+    Argument(String),
+    /// The database has failed, or has damaged tables.
+    Store(Exception),
+}
+
+impl From<Exception> for OpenError {
     fn from(exception: Exception) -> Self {
-        Self::new(crate::error::Code::Store, exception)
+        Self::Store(exception)
     }
 }
 

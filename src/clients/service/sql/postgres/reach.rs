@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bodies;
-use crate::serve::host::{Host, Sql};
-use crate::serve::statements::{identifiers, reads_drawn_numbers, stateful_word, uses_random};
+use crate::sql::host::{Host, Sql};
+use crate::sql::statements::{identifiers, reads_drawn_numbers, stateful_word, uses_random};
 
 /// The schema's expressions and functions. Oids below 16384 are PostgreSQL's own. The owner is a table's oid or a
 /// function's name. A domain has none, since any column may have it as its type.

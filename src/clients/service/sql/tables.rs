@@ -3,25 +3,25 @@
 //! | table | rows |
 //! |---|---|
 //! | `ordain_progress` | the participant's bookmark |
-//! | `ordain_results` | a [record](ordain::Record) for each call |
-//! | `ordain_ids` | the hashes by which a repeated id is known |
-//! | `ordain_state` | one: the position among the votes, and the positions of PostgreSQL's sequences |
-//! | `ordain_notes` | one: what the replica has learnt for good, such as its partners |
+//! | `ordain_results` | a [record](crate::Record) for each call, until it expires |
+//! | `ordain_ids` | the hashes by which a repeated id is known, for good |
+//! | `ordain_state` | one: the position among the decisions, and the positions of PostgreSQL's sequences |
 //! | `ordain_keys`, `ordain_key_slices` | in SQLite: [what stands for an index](super::keys) of `ordain_ids` |
 //!
-//! Release 0.1.2 knows only the first two. They keep their shape, so that it can still open the database.
-//! Calls share no row of `ordain_ids` either: after a downgrade, 0.1.3 would miss their ids, and apply a repeat again.
-use ordain::{Bookmark, Commit, StoredId, Timestamp};
+//! Release 0.1.2 has made only the first two. Some releases have also made `ordain_notes`, which nothing reads any more.
+use ordain_session::shared::bookmark::Bookmark;
+use ordain_types::Timestamp;
 
+use super::faults::{Exception, OpenError};
 use super::host::{Host, Sql, Statement, Value};
 use super::keys::Keys;
 use super::rows::{ID_COLUMNS, ID_INDEX, KEYS_MAX, inserts, query_in};
-use crate::error::{Code, Error, Result};
+use crate::store::Commit;
 
 /// Stands before the bookmark while a transaction is open, so that it is stored only if the function commits.
-pub(super) const OPEN: &str = "open ";
+pub const OPEN: &str = "open ";
 /// How many results one commit deletes. It is more than a batch adds, so expiry catches up.
-const EXPIRE_MAX: usize = 2_000;
+const EXPIRE_MAX: i64 = 2_000;
 
 /// How the ids with a given key are found.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,31 +49,20 @@ pub(super) struct Tables {
     insert: &'static str,
     /// The bookmark that was last written.
     pub(super) bookmark: String,
-    /// The position among the votes that was last written.
+    /// The position among the decisions that was last written.
     pub(super) votes: String,
-    /// The notes that were last written.
-    pub(super) notes: String,
-    /// The order number of the last call that this process has written.
-    written_through: u64,
     /// `None` if the ids have an index.
     keys: Option<Keys>,
 }
 
 impl Tables {
     /// Creates what is missing, and leaves a transaction open that has locked the bookmark.
-    pub(super) fn open(host: &mut dyn Host, participant: u32, layout: Layout) -> Result<Self> {
+    pub(super) fn open(host: &mut dyn Host, participant: u32, layout: Layout) -> Result<Self, OpenError> {
         create(host, layout)?;
         refuse_other_participant(host, participant)?;
         refuse_autocommit(host, participant)?;
-        let mut tables = Self {
-            participant,
-            insert: layout.insert,
-            bookmark: String::new(),
-            votes: String::new(),
-            notes: String::new(),
-            written_through: 0,
-            keys: None,
-        };
+        let mut tables =
+            Self { participant, insert: layout.insert, bookmark: String::new(), votes: String::new(), keys: None };
         // This waits for the last transaction of a killed process. Its commit also syncs what that process has not.
         let lock = format!("UPDATE ordain_progress SET bookmark = bookmark WHERE participant = {participant}");
         host.run(&lock)?;
@@ -84,19 +73,17 @@ impl Tables {
             host.run(&format!("INSERT INTO ordain_progress VALUES ({participant}, '')"))?;
             host.run("DELETE FROM ordain_ids")?;
             host.run("DELETE FROM ordain_state")?;
-            host.run("DELETE FROM ordain_notes")?;
         }
         // This prefix is stored only if the user's function has committed in the middle of a call.
         if tables.bookmark.starts_with(OPEN) {
             let text = "the function has committed in the middle of a call, so replaying the call would apply its \
                 changes twice. Remove the commit from your code. Then start the replica from an earlier copy of its \
                 database, or from an empty database";
-            return Err(Error::new(Code::Store, text));
+            return Err(Exception::found(text).into());
         }
         // From here on the text is known to be safe in a statement.
-        tables.bookmark.parse::<Bookmark>().map_err(|error| Error::new(Code::Store, error))?;
+        tables.bookmark.parse::<Bookmark>().map_err(Exception::found)?;
         tables.read_state(host)?;
-        tables.read_notes(host)?;
         if layout.search == IdSearch::Keys {
             tables.keys = Keys::open(host)?;
         }
@@ -108,14 +95,6 @@ impl Tables {
             return host.run("INSERT INTO ordain_state VALUES (1, '', '', '')");
         };
         self.votes = votes;
-        Ok(())
-    }
-
-    fn read_notes(&mut self, host: &mut dyn Host) -> Sql<()> {
-        let Some(notes) = host.value("SELECT notes FROM ordain_notes")? else {
-            return host.run("INSERT INTO ordain_notes VALUES (1, '')");
-        };
-        self.notes = notes;
         Ok(())
     }
 
@@ -139,17 +118,16 @@ impl Tables {
         host.run(&format!("DELETE FROM ordain_results WHERE participant = {participant} AND order_no = 0"))
     }
 
-    /// The statements that store `commit`, without those of its calls that are committed already.
+    /// The statements that store `commit`.
     pub(super) fn writes(&self, commit: &Commit<'_>) -> Vec<Statement> {
         let Self { participant, insert, .. } = *self;
         let mut results = Vec::new();
-        let written = commit.records.partition_point(|(_, record)| record.order().get() <= self.written_through);
-        for (ts, record) in &commit.records[written..] {
+        for (ts, record) in commit.records {
             results.extend([participant.into(), record.order().get(), ts.get()].map(Value::Number));
             results.push(Value::Text(record.to_string()));
         }
         let mut ids = Vec::new();
-        for id in self.unwritten_ids(commit) {
+        for id in commit.ids {
             let row = [id.order.get(), id.ts.get(), id.key.cast_unsigned(), id.request.cast_unsigned()];
             ids.extend(row.map(Value::Number));
         }
@@ -159,20 +137,11 @@ impl Tables {
             let values = vec![Value::Text(commit.votes.into())];
             writes.push(Statement { text: "UPDATE ordain_state SET votes = ?".into(), values });
         }
-        if commit.notes != self.notes {
-            let values = vec![Value::Text(commit.notes.into())];
-            writes.push(Statement { text: "UPDATE ordain_notes SET notes = ?".into(), values });
-        }
         writes.push(Statement {
             text: format!("UPDATE ordain_progress SET bookmark = ? WHERE participant = {participant}"),
             values: vec![Value::Text(commit.bookmark.to_string())],
         });
         writes
-    }
-
-    fn unwritten_ids<'c>(&self, commit: &Commit<'c>) -> &'c [StoredId] {
-        let written = commit.ids.partition_point(|id| id.order.get() <= self.written_through);
-        &commit.ids[written..]
     }
 
     /// The statements that take keys out of memory. The replica must commit them, or stop.
@@ -181,35 +150,26 @@ impl Tables {
     }
 
     pub(super) fn note_written(&mut self, commit: &Commit<'_>) {
-        let ids = self.unwritten_ids(commit);
         if let Some(keys) = &mut self.keys {
-            for id in ids {
+            for id in commit.ids {
                 keys.add(id);
             }
         }
         self.bookmark = commit.bookmark.to_string();
         commit.votes.clone_into(&mut self.votes);
-        commit.notes.clone_into(&mut self.notes);
-        if let Some((_, last)) = commit.records.last() {
-            self.written_through = last.order().get();
-        }
     }
 
-    /// Deletes the oldest results and ids before `time`, at most [`EXPIRE_MAX`].
-    pub(super) fn expire(&mut self, host: &mut dyn Host, time: Timestamp) -> Sql<Expiry> {
+    /// Deletes the oldest results before `time`, at most [`EXPIRE_MAX`].
+    pub(super) fn expire(&self, host: &mut dyn Host, time: Timestamp) -> Sql<Expiry> {
         let time = time.get();
         let expired = format!("FROM ordain_results WHERE participant = {} AND ts_ns < {time}", self.participant);
         let oldest = format!("SELECT order_no {expired} ORDER BY ts_ns LIMIT {EXPIRE_MAX}");
         let last: u64 = host.number(&format!("SELECT coalesce(max(order_no), 0) FROM ({oldest}) AS oldest"))?;
         // `+ 0` keeps the database from searching all expired rows by their age.
         let step = format!("order_no <= {last} AND ts_ns + 0 < {time}");
-        if let Some(keys) = &mut self.keys {
-            keys.remove(host, &step)?;
-        }
-        host.run(&format!("DELETE FROM ordain_ids WHERE {step}"))?;
         let deleted =
             host.execute(&format!("DELETE FROM ordain_results WHERE participant = {} AND {step}", self.participant))?;
-        Ok(if deleted < EXPIRE_MAX as i64 { Expiry::Done } else { Expiry::Before(Timestamp::new(time)) })
+        Ok(if deleted < EXPIRE_MAX { Expiry::Done } else { Expiry::Before(Timestamp::new(time)) })
     }
 
     pub(super) fn record_query(&self, order: u64) -> Statement {
@@ -254,7 +214,6 @@ fn create(host: &mut dyn Host, layout: Layout) -> Sql<()> {
         ),
         "CREATE TABLE IF NOT EXISTS ordain_state (one INTEGER PRIMARY KEY, votes TEXT NOT NULL, \
          sequences TEXT NOT NULL, sequences_at TEXT NOT NULL)",
-        "CREATE TABLE IF NOT EXISTS ordain_notes (one INTEGER PRIMARY KEY, notes TEXT NOT NULL)",
     ];
     for statement in statements {
         host.run(statement)?;
@@ -265,12 +224,12 @@ fn create(host: &mut dyn Host, layout: Layout) -> Sql<()> {
     host.commit()
 }
 
-fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<()> {
+fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<(), OpenError> {
     // A negative id is no participant, but a probe that `refuse_autocommit` has left.
     let others = format!("SELECT participant FROM ordain_progress WHERE participant >= 0 AND participant <> {own}");
     match host.value(&others)? {
         None => Ok(()),
-        Some(other) => Err(Error::argument(format_args!(
+        Some(other) => Err(OpenError::Argument(format!(
             "this database belongs to participant {other}; give participant {own} an empty database, or a copy from \
              one of its own replicas"
         ))),
@@ -278,7 +237,7 @@ fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<()> {
 }
 
 /// Such a connection would commit effects without their bookmark.
-fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<()> {
+fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<(), OpenError> {
     // The probe is a row that a rollback must remove. Its id is negative, so it is no participant's.
     let probe = -1 - i64::from(participant);
     let remove = format!("DELETE FROM ordain_progress WHERE participant = {probe}");
@@ -289,7 +248,7 @@ fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<()> {
     host.rollback()?;
     let survivors = host.execute(&remove)?;
     if survivors > 0 {
-        return Err(Error::argument("the connection is in autocommit mode; turn autocommit off"));
+        return Err(OpenError::Argument("the connection is in autocommit mode; turn autocommit off".to_owned()));
     }
     Ok(())
 }

@@ -12,11 +12,10 @@
 //! **Release 0.1.3** ignores both tables, and builds its index when it starts. They are filled anew if that is found.
 //! If the index cannot be dropped then, it is used until the next start.
 //! **Why not in PostgreSQL.** To write and delete a row of a second table costs more there than the index does.
-use ordain::StoredId;
-
 use super::filter::{Filter, ROOM_MAX};
 use super::host::{Host, Sql, Statement, Value, parse};
 use super::rows::{ID_COLUMNS, ID_INDEX, KEYS_MAX, inserts, query_in};
+use crate::store::StoredId;
 
 const SLICES: usize = 1 << 10;
 /// A key has 63 bits, of which the highest name its slice.
@@ -137,22 +136,6 @@ impl Keys {
         self.count += 1;
     }
 
-    /// Forgets the rows of `ordain_ids` that meet `condition`. The caller deletes them next.
-    pub(super) fn remove(&mut self, host: &mut dyn Host, condition: &str) -> Sql<()> {
-        let rows = format!("ordain_ids WHERE {condition}");
-        for entry in read_entries(host, &rows)? {
-            let waiting = &mut self.slices[slice_of(entry.0)].waiting;
-            if let Some(index) = waiting.iter().position(|it| *it == entry) {
-                waiting.swap_remove(index);
-                self.waiting -= 1;
-            }
-            self.count = self.count.saturating_sub(1);
-        }
-        host.run(&format!(
-            "DELETE FROM ordain_keys WHERE (id_hash, order_no) IN (SELECT id_hash, order_no FROM {rows})"
-        ))
-    }
-
     /// The statements that move the next slices, if too many keys wait. The replica must commit them, or stop.
     pub(super) fn move_slices(&mut self) -> Vec<Statement> {
         let limit = (self.count / 8).clamp(WAITING_MIN, WAITING_MAX);
@@ -225,7 +208,7 @@ impl Keys {
         let mut queries: Vec<_> = may_have_moved.chunks(KEYS_MAX).map(|keys| query_in(&by_key, keys)).collect();
         queries.extend(waiting_orders.chunks(KEYS_MAX).map(|orders| query_in(&by_order, orders)));
         // If another process has written to this store, its keys are in no filter here, so the queries above may miss
-        // them. `Originals::find` must see such a row, to stop this replica before it votes on a call as a repeat of
+        // them. `Ids::look_up` must see such a row, to stop this replica before it votes on a call as a repeat of
         // itself. That process may have added days of rows. But it has begun with the same calls that are looked up
         // here, so one row for each key is enough.
         queries.push(Statement {
