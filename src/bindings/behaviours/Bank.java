@@ -28,7 +28,7 @@ record Bank(long shard, String name) implements Service.Function {
         var config = new Config(System.getenv("ORDAIN_SERVERS"), Path.of(System.getenv("ORDAIN_KEY")));
         var bank = new Bank(Long.parseLong(args[0]), args[1]);
         try (var db = DriverManager.getConnection("jdbc:" + args[2])) {
-            var options = new Service.Options().withTogether(1, 2).withSpeculate(args[3].equals("speculate"));
+            var options = new Service.Options().withSpeculate(args[3].equals("speculate"));
             Service.serve(config, bank.shard, bank.name, db, bank, options);
         }
     }

@@ -33,4 +33,4 @@ def connect() -> Any:
 
 
 servers, key = os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"]
-ordain.serve(servers, key, SHARD, connect(), transfer, replica=NAME, together=[1, 2], speculate=SPECULATE)
+ordain.serve(servers, key, SHARD, connect(), transfer, replica=NAME, speculate=SPECULATE)

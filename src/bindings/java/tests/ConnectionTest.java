@@ -120,9 +120,8 @@ public final class ConnectionTest {
         }
     }
 
-    private static void trialsLeaveNoGapInASequence(String url) throws Exception {
+    private static void rollbacksLeaveNoGapInASequence(String url) throws Exception {
         long[] both = {3, 4};
-        var options = new Service.Options().withTogether(both).withSpeculate(true);
         var furthestRun = new AtomicLong();
         var hasRunAhead = new AtomicBoolean();
         Set<String> runs = ConcurrentHashMap.newKeySet();
@@ -134,7 +133,7 @@ public final class ConnectionTest {
             Service.Function function = (lent, call) -> {
                 long order = call.transaction().order();
                 boolean isDeclined = new String(call.data()).equals("no");
-                // Without a trial, no shard gets past a successful call before the other has run it.
+                // Without speculation, no shard gets past a successful call before the other has run it.
                 boolean isFirstRun = runs.add(shard + " " + order);
                 if (furthestRun.accumulateAndGet(order, Math::max) > order && isFirstRun && !isDeclined) {
                     hasRunAhead.set(true);
@@ -146,7 +145,7 @@ public final class ConnectionTest {
                 draw.execute();
                 return firstValue(draw);
             };
-            replicas.add(new Thread(() -> Service.serve(CONFIG, shard, "a", db, function, options)));
+            replicas.add(new Thread(() -> Service.serve(CONFIG, shard, "a", db, function)));
         }
         replicas.forEach(Thread::start);
         try (var client = Client.connectInOrder(CONFIG)) {
@@ -183,7 +182,7 @@ public final class ConnectionTest {
         java.util.logging.LogManager.getLogManager().reset();
         try (var client = Client.connect(CONFIG); var db = DriverManager.getConnection("jdbc:" + args[0])) {
             callsShareCommitsUnlessTheyLeaveState(client, "jdbc:" + args[0]);
-            trialsLeaveNoGapInASequence("jdbc:" + args[0]);
+            rollbacksLeaveNoGapInASequence("jdbc:" + args[0]);
             db.createStatement().execute("CREATE TABLE codes (code integer); SET app.shard = 7");
             Runnable serve = () -> Service.serve(CONFIG, 1, "a", db, ConnectionTest::run);
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());

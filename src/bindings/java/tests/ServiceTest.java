@@ -5,10 +5,13 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.time.Duration;
+import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import ordain.*;
 
 /** Tests calls and a service on SQLite, against the cluster of `ordain dev` that the environment names. */
@@ -43,7 +46,7 @@ public final class ServiceTest {
                 default -> {
                 }
             }
-            return call.data().length == 0 ? new byte[1025] : sql.executeQuery("SELECT count(*) FROM seen").getBytes(1);
+            return call.data().length == 0 ? new byte[64_001] : sql.executeQuery("SELECT count(*) FROM seen").getBytes(1);
         }
     }
 
@@ -66,18 +69,29 @@ public final class ServiceTest {
         }
     }
 
-    private static void verdictsCross() throws Exception {
-        var shards = new java.util.ArrayList<Thread>();
-        for (long shard : new long[] {11, 12}) {
-            var db = DriverManager.getConnection("jdbc:sqlite::memory:");
-            shards.add(new Thread(() -> Service.serve(CONFIG, shard, "a", db, (open, call) -> {
-                call.giveVerdict(("from " + shard).getBytes());
-                return call.verdictOf(shard == 11 ? 12 : 11);
-            })));
-        }
-        shards.forEach(Thread::start);
+    private static Thread start(long shard, Service.Function function, Service.Options options) throws Exception {
+        var db = DriverManager.getConnection("jdbc:sqlite::memory:");
+        var replica = new Thread(() -> Service.serve(CONFIG, shard, "a", db, function, options));
+        replica.start();
+        return replica;
+    }
+
+    private static void longVerdictsAndResultsArrive() throws Exception {
+        long[] both = {11, 12};
+        Service.Function function = (open, call) -> {
+            if (call.participant() == 12) {
+                return call.verdictOf(11);
+            }
+            call.giveVerdict("v".repeat(8192).getBytes());
+            return "r".repeat(64_000).getBytes();
+        };
+        var shards = List.of(start(11, function, new Service.Options()), start(12, function, new Service.Options()));
         try (var client = Client.connect(CONFIG)) {
-            returns("from 12", client.call(UUID.randomUUID(), new long[] {11, 12}, new byte[1]));
+            var calls = Stream.generate(() -> new Request(UUID.randomUUID(), both, new byte[1])).limit(20);
+            for (var results : calls.map(client::callAllAsync).toList()) {
+                returns("r".repeat(64_000), results.join().get(11L));
+                returns("v".repeat(8192), results.join().get(12L));
+            }
         } finally {
             shards.forEach(Thread::interrupt);
         }
@@ -85,10 +99,7 @@ public final class ServiceTest {
 
     /** Starts a replica that answers each call with its payload. */
     private static Thread echo(long shard) throws Exception {
-        var db = DriverManager.getConnection("jdbc:sqlite::memory:");
-        var replica = new Thread(() -> Service.serve(CONFIG, shard, "a", db, (open, call) -> call.data()));
-        replica.start();
-        return replica;
+        return start(shard, (open, call) -> call.data(), new Service.Options());
     }
 
     private static void resultsAreLongAndATimeoutNamesTheShardThatIsDown() throws Exception {
@@ -109,25 +120,53 @@ public final class ServiceTest {
         }
     }
 
+    private static void aDeadShardHoldsUpNoInterruptAndFailsItsCallsAfterTheTimeout() throws Exception {
+        long[] both = {16, 17};
+        var runs = new Semaphore(0);
+        Service.Function echo = (open, call) -> {
+            runs.release();
+            return call.data();
+        };
+        var db = DriverManager.getConnection("jdbc:sqlite::memory:");
+        var patient = new Thread(() -> Service.serve(CONFIG, 16, "a", db, echo));
+        patient.start();
+        var dead = start(17, echo, new Service.Options());
+        try (var client = Client.connect(CONFIG)) {
+            client.callAll(UUID.randomUUID(), both, "x".getBytes());
+            dead.interrupt();
+            dead.join();
+            runs.drainPermits();
+            var waiting = client.callAsync(UUID.randomUUID(), both, "x".getBytes());
+            runs.acquire();
+            patient.interrupt();
+            patient.join();
+
+            var options = new Service.Options().withVoteTimeout(Duration.ofMillis(500));
+            var impatient = new Thread(() -> Service.serve(CONFIG, 16, "a", db, echo, options));
+            impatient.start();
+            try {
+                fails(ErrorCode.UNAVAILABLE, "17", waiting);
+                returns("alone", client.call(UUID.randomUUID(), new long[] {16}, "alone".getBytes()));
+            } finally {
+                impatient.interrupt();
+            }
+        }
+    }
+
     private static void shardsPassAPrice() throws Exception {
         long[] both = {13, 14};
-        var shards = new java.util.ArrayList<Thread>();
-        for (long shard : both) {
-            var db = DriverManager.getConnection("jdbc:sqlite::memory:");
-            Service.Function buy = (open, call) -> {
-                if (shard == 13) {
-                    call.giveVerdict(call.data());
-                    return "booked".getBytes();
-                }
-                if (call.verdictOf(13).length > 2) {
-                    throw new DeclinedException("too dear");
-                }
-                return call.verdictOf(13);
-            };
-            var options = new Service.Options().withTogether(both);
-            shards.add(new Thread(() -> Service.serve(CONFIG, shard, "a", db, buy, options)));
-        }
-        shards.forEach(Thread::start);
+        Service.Function buy = (open, call) -> {
+            if (call.participant() == 13) {
+                call.giveVerdict(call.data());
+                return "booked".getBytes();
+            }
+            if (call.verdictOf(13).length > 2) {
+                throw new DeclinedException("too dear");
+            }
+            return call.verdictOf(13);
+        };
+        var options = new Service.Options().withTogether(both);
+        var shards = List.of(start(13, buy, options), start(14, buy, options));
         try (var client = Client.connect(CONFIG)) {
             var results = client.callAll(UUID.randomUUID(), both, "12".getBytes());
             returns("booked", results.get(13L));
@@ -176,23 +215,18 @@ public final class ServiceTest {
             db.createStatement().execute("CREATE TABLE seen (one NOT NULL)");
             returns("1", count(db, Service.Call.of("x".getBytes())));
         }
-        var bare = Service.Call.of(new byte[0], 1, 2, 3).at(2);
+        var bare = Service.Call.of(new byte[0], 1, 2, 3, 4).at(3);
+        returns("3", Long.toString(bare.participant()).getBytes());
         refuses(ErrorCode.INVALID_ARGUMENT, "use withVerdict", () -> bare.verdictOf(1));
-        refuses(ErrorCode.INVALID_ARGUMENT, "not among", () -> bare.at(4).verdictOf(1));
-        var call = bare.withVerdict(1, "120".getBytes()).withFailure(3, "sold out");
+        refuses(ErrorCode.INVALID_ARGUMENT, "not among", () -> bare.at(5).verdictOf(1));
+        var call = bare.withVerdict(1, "120".getBytes()).withoutVerdict(2).withVerdict(4, new byte[0]);
         returns("120", call.verdictOf(1));
-        refuses(ErrorCode.INVALID_ARGUMENT, "give a verdict before", () -> call.verdictOf(3));
+        refuses(ErrorCode.FAILED, "participant 2 gives no verdict", () -> call.verdictOf(2));
+        refuses(ErrorCode.INVALID_ARGUMENT, "name participant 4 before 3", () -> call.verdictOf(4));
+        refuses(ErrorCode.INVALID_ARGUMENT, "at most 8192", () -> call.giveVerdict(new byte[8193]));
         call.giveVerdict("yes".getBytes());
-        refuses(ErrorCode.FAILED, "sold out", () -> call.verdictOf(3));
         refuses(ErrorCode.INVALID_ARGUMENT, "only one verdict", () -> call.giveVerdict("no".getBytes()));
         returns("yes", call.givenVerdict().orElseThrow());
-
-        var shard = bare.withTogether(1, 2, 3).withVerdict(1, "120".getBytes()).withVerdict(3, new byte[0]).at(2);
-        returns("120", shard.verdictOf(1));
-        refuses(ErrorCode.INVALID_ARGUMENT, "at most 800", () -> shard.giveVerdict(new byte[801]));
-        shard.giveVerdict(new byte[800]);
-        refuses(ErrorCode.INVALID_ARGUMENT, "name participant 3 before 2", () -> shard.verdictOf(3));
-        refuses(ErrorCode.INVALID_ARGUMENT, "add it to `together`", () -> shard.withTogether(2, 3).verdictOf(1));
     }
 
     private static void freshReads() throws Exception {
@@ -252,7 +286,7 @@ public final class ServiceTest {
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
-            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "1025"}, {"alone", "not another"},
+            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "64001"}, {"alone", "not another"},
                     {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"},
                     {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
             for (String[] it : failures) {
@@ -275,7 +309,8 @@ public final class ServiceTest {
                 returns("1", Long.toString(error.fact("last").orElseThrow()).getBytes());
             }
         }
-        verdictsCross();
+        longVerdictsAndResultsArrive();
+        aDeadShardHoldsUpNoInterruptAndFailsItsCallsAfterTheTimeout();
         shardsPassAPrice();
         resultsAreLongAndATimeoutNamesTheShardThatIsDown();
         replicaStaysBehindAStandby();

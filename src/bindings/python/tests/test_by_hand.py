@@ -41,46 +41,28 @@ def test_the_function_of_the_manual_declines_when_it_is_sold_out(tmp_path):
 def test_a_call_has_the_fields_that_it_was_given():
     tx = uuid.uuid4()
     call = ordain.Call.of(bytearray(b"x"), tx=tx, order=5, ts_ns=6, sender=7, participants=[8, 9])
+    assert (call.participant, ordain.Call.of(participants=[8, 9], participant=9).participant) == (8, 9)
     assert (call.data, call.tx, call.order, call.ts_ns, call.sender) == (b"x", tx, 5, 6, 7)
     assert [part.id for part in call.parts] == [8, 9]
 
 
 def test_verdicts_follow_the_rules_of_a_replica():
-    call = ordain.Call.of(participants=[1, 2, 3, 4], participant=2, verdicts={1: b"120", 3: ValueError("sold out")})
+    call = ordain.Call.of(participants=[1, 2, 3, 4, 5], participant=4, verdicts={1: b"120", 2: None, 5: b""})
     assert call.verdict_of(1) == b"120"
-    with pytest.raises(ordain.InvalidArgumentError, match="give a verdict before"):
-        call.verdict_of(3)
-    assert call.given_verdict is None
-    call.give_verdict(b"yes")
-    assert call.given_verdict == b"yes"
-    with pytest.raises(ordain.FailedError, match="sold out"):
-        call.verdict_of(3)
+    with pytest.raises(ordain.FailedError, match="participant 2 gives no verdict"):
+        call.verdict_of(2)
     with pytest.raises(ordain.InvalidArgumentError, match="add it to `verdicts`"):
-        call.verdict_of(4)
-
-
-def test_shards_that_commit_together_have_their_own_rules():
-    def call_of(together):
-        return ordain.Call.of(participants=[1, 2, 3], participant=2, verdicts={1: b"120", 3: b""}, together=together)
-
-    call = call_of([1, 2, 3])
-    assert call.verdict_of(1) == b"120"
-    with pytest.raises(ordain.InvalidArgumentError, match="at most 800"):
-        call.give_verdict(bytes(801))
-    call.give_verdict(bytes(800))
-    with pytest.raises(ordain.InvalidArgumentError, match="name participant 3 before 2"):
         call.verdict_of(3)
-    with pytest.raises(ordain.InvalidArgumentError, match="add it to `together`"):
-        call_of([2, 3]).verdict_of(1)
-    # This call names no other shard of the list, so it is committed alone.
-    alone = call_of([2, 4])
-    alone.give_verdict(bytes(1024))
-    assert alone.verdict_of(3) == b""
+    with pytest.raises(ordain.InvalidArgumentError, match="name participant 5 before 4"):
+        call.verdict_of(5)
+    with pytest.raises(ordain.InvalidArgumentError, match="at most 8192"):
+        call.give_verdict(bytes(8193))
+    assert call.given_verdict is None
+    call.give_verdict(bytes(8192))
+    assert call.given_verdict == bytes(8192)
 
 
-@pytest.mark.parametrize(
-    "wrong", [{"participants": []}, {"participant": 2}, {"verdicts": {2: b""}}, {"together": [2, 3]}]
-)
+@pytest.mark.parametrize("wrong", [{"participants": []}, {"participant": 2}, {"verdicts": {2: b""}}])
 def test_an_impossible_call_is_refused(wrong):
     with pytest.raises(ordain.InvalidArgumentError, match="participant"):
         ordain.Call.of(**wrong)

@@ -38,7 +38,7 @@ def count(db, call):
         case b"constraint":
             db.execute("INSERT INTO seen VALUES (NULL)")
         case b"long":
-            return bytes(1025)
+            return bytes(64_001)
         case b"text":
             return "done"
         case b"parse":
@@ -61,7 +61,7 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
     failures = {
         "raise": "no apples",
         "constraint": "(?i)not.null",
-        "long": "1025",
+        "long": "64001 bytes; at most 64000",
         "text": "not str",
         "alone": "another",
         "memory": "MemoryError",
@@ -168,7 +168,7 @@ def test_ctrl_c_in_the_shell_prints_the_command_that_gets_the_result(cluster, co
         assert (waiting.returncode, json.loads(subprocess.check_output(shlex.split(retry)))["text"]) == (69, "1")
 
 
-def test_old_results_expire(cluster, connect):
+def test_old_results_expire_and_their_ids_stay(cluster, connect):
     with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), count, keep_results=0.05):
         for _ in range(3):
             time.sleep(0.1)
@@ -177,7 +177,22 @@ def test_old_results_expire(cluster, connect):
         # Votes take order numbers too. A retry gets that of the last call.
         last = client.send(tx, [1], b"x").order
     assert connect().execute("SELECT order_no FROM ordain_results").fetchall() == [(last,)]
-    assert connect().execute("SELECT order_no FROM ordain_ids").fetchall() == [(last,)]
+    assert connect().execute("SELECT count(*), max(order_no) FROM ordain_ids").fetchone() == (3, last)
+
+
+def test_the_longest_results_share_a_batch_and_outlast_the_replica(cluster, connect):
+    def result_of(tx):
+        return tx.bytes * 4000
+
+    ids = [uuid.uuid4() for _ in range(40)]
+    with ordain.Client(*cluster.address, timeout=60) as client:
+        for tx in ids:
+            client.send(tx, [1], b"x")
+        for _ in range(2):
+            with replica(cluster, connect(), lambda db, call: count(db, call) and result_of(call.tx)):
+                for tx in ids:
+                    assert client.call(tx, [1], b"x") == result_of(tx)
+    assert connect().execute("SELECT count(*) FROM seen").fetchone() == (len(ids),)
 
 
 def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connect):
@@ -224,10 +239,9 @@ def test_the_timer_of_the_manual_expires_a_hold(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("cluster", [["read.allowed=dev=1", "write.allowed=dev=1"]], indirect=True)
-def test_the_rights_for_a_service_cover_its_votes(cluster, connect, caplog):
+def test_the_rights_for_a_service_cover_its_votes(cluster, connect):
     with ordain.Client(*cluster.address, timeout=30) as client, replica(cluster, connect(), count):
         assert client.call(uuid.uuid4(), [1], b"x") == b"1"
-    assert "without votes" not in caplog.text
 
 
 def test_a_call_that_hangs_is_named_on_standard_error(cluster, capfd):

@@ -1,4 +1,4 @@
-"""Declines, verdicts and partners, and the ticket shop that uses them all."""
+"""Declines and verdicts, and the ticket shop that uses both."""
 
 import asyncio
 import contextlib
@@ -126,9 +126,10 @@ def test_a_decline_does_not_hide_a_fault_of_the_database(cluster, connect):
         ordain.serve(*cluster.address, 1, connect(), sell, replica="a")
 
 
-def test_shards_pass_a_verdict_and_stay_partners(cluster, connect):
+def test_a_shard_passes_a_verdict_to_a_later_one(cluster, connect):
     def quote(db, call):
-        call.give_verdict(call.data)
+        if call.data != b"none":
+            call.give_verdict(bytes(int(call.data)))
         return b"quoted"
 
     def pay(db, call):
@@ -142,16 +143,15 @@ def test_shards_pass_a_verdict_and_stay_partners(cluster, connect):
     with (
         contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as prices,
         ordain.Client(*cluster.address, timeout=60) as client,
-        replica(cluster, prices, quote, participant=2, together=[1, 2]),
-        replica(cluster, connect(), pay, together=[1, 2]),
+        replica(cluster, prices, quote, participant=2),
+        replica(cluster, connect(), pay),
     ):
-        assert client.call_all(uuid.uuid4(), [2, 1], bytes(800)) == {2: b"quoted", 1: bytes(800)}
-        assert asyncio.run(call_all(b"")) == {2: b"quoted", 1: b""}
-        with pytest.raises(ordain.FailedError, match="801 bytes; at most 800"):
-            client.call_all(uuid.uuid4(), [2, 1], bytes(801))
+        assert client.call_all(uuid.uuid4(), [2, 1], b"8192") == {2: b"quoted", 1: bytes(8192)}
+        assert asyncio.run(call_all(b"0")) == {2: b"quoted", 1: b""}
+        with pytest.raises(ordain.FailedError, match="8193 bytes; at most 8192"):
+            client.call_all(uuid.uuid4(), [2, 1], b"8193")
+        with pytest.raises(ordain.FailedError, match="participant 2 gives no verdict"):
+            client.call_all(uuid.uuid4(), [2, 1], b"none")
         with pytest.raises(ordain.FailedError, match="name participant 2 before 1"):
             client.call(uuid.uuid4(), [1, 2], b"120")
     assert connect().execute("SELECT count(*) FROM seen").fetchone() == (2,)
-    for together, missing in ([], r"\[1, 2\]"), ([1, 3], r"\[2\]"):
-        with pytest.raises(ordain.InvalidArgumentError, match=f"`together` is missing {missing}"):
-            ordain.serve(*cluster.address, 1, connect(), pay, replica="a", together=together)

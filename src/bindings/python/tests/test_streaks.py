@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import sqlite3
 import threading
 import uuid
 
@@ -71,6 +72,25 @@ def test_calls_share_a_savepoint_and_their_sequences_are_stored(cluster, connect
             drawn += STREAK
     other.execute("SELECT nextval('numbered_id_seq')")
     assert answers(cluster, connect(), draw, [DRAW]) == numbers(drawn + 1, 1)
+
+
+@on_postgres
+def test_calls_to_several_shards_share_a_savepoint_too(cluster, connect):
+    other = connect(autocommit=True)
+    shares = "SELECT count(DISTINCT xmin::text) < count(*) FROM seen"
+    with (
+        contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as partner,
+        replica(cluster, connect(), run_sql),
+        replica(cluster, partner, lambda db, call: None, 2),
+        ordain.Client(*cluster.address, timeout=120) as client,
+    ):
+        # A pause of the host ends a streak.
+        for _ in range(50):
+            for reply in client.call_many((uuid.uuid4(), [1, 2], b"INSERT INTO seen VALUES (1)") for _ in range(STREAK)):
+                reply.result()
+            if other.execute(shares).fetchone()[0]:
+                return
+    pytest.fail("each call has had a savepoint of its own")
 
 
 @on_postgres
@@ -214,7 +234,10 @@ def test_every_id_is_found_wherever_its_key_is(cluster, connect):
     ):
         for _ in range(5):
             client.call(uuid.uuid4(), [1], b"x")
-    assert (count("ordain_keys"), count("ordain_ids")) == (0, 1)
+        with pytest.raises(ordain.OrdainError, match="expired"):
+            client.call(ids[3], [1], b"x")
+    assert (count("ordain_keys"), count("ordain_ids"), count("seen")) == (IDS, IDS + 5, IDS + 5)
+    assert count("ordain_results") == 1
 
 
 @on_sqlite

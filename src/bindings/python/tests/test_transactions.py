@@ -27,14 +27,13 @@ def test_a_deferred_key_fails_only_its_own_call(batch):
     batch((ONE, ""), mended, broken, ("SELECT count(*) FROM child", "0"), (COUNT, "2"))
 
 
-def test_a_deferred_key_fails_the_call_at_all_shards_that_commit_together(cluster, connect):
-
+def test_a_deferred_key_fails_the_call_at_all_shards(cluster, connect):
     other = sqlite3.connect(":memory:", check_same_thread=False)
     other.execute("CREATE TABLE child (id, parent)")
     connect(autocommit=True).execute(CHILDREN % "DEFERRED")
     with (
-        replica(cluster, connect(), run_sql, together=[1, 2]),
-        replica(cluster, other, run_sql, 2, together=[1, 2]),
+        replica(cluster, connect(), run_sql),
+        replica(cluster, other, run_sql, 2),
         ordain.Client(*cluster.address, timeout=30) as client,
     ):
         client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (1, 1)")
@@ -97,10 +96,32 @@ def test_the_largest_id_is_not_taken_for_a_full_disk(batch):
 
 
 @on_sqlite
-def test_a_shard_with_a_broken_deferred_key_cannot_commit_together(cluster, connect):
+def test_a_key_that_was_broken_before_fails_no_call_and_hides_no_new_fault(batch, connect):
     connect().executescript(f"PRAGMA foreign_keys = OFF; {CHILDREN % 'DEFERRED'}; INSERT INTO child VALUES (5, 6)")
-    with pytest.raises(ordain.StoreError, match="`child` has rows"):
-        ordain.serve(*cluster.address, 1, connect(), run_sql, replica="a", together=[1, 2])
+    refused = "failed.*foreign key.*"
+    batch(
+        (ONE, ""),
+        ("INSERT INTO child VALUES (1, 5)", ""),
+        ("INSERT INTO child VALUES (2, 3)", refused),
+        # The same row is broken before and after this call, but SQLite would not commit it.
+        ("UPDATE child SET parent = 7 WHERE id = 5", refused),
+        ("INSERT INTO child VALUES (6, 5)", ""),
+        ("SELECT count(*) FROM child", "3"),
+    )
+
+
+@on_sqlite
+def test_a_deferred_key_is_checked_beside_an_unfinished_query_of_the_program(batch, connect):
+    db = connect()
+    db.execute(CHILDREN % "DEFERRED")
+    unfinished = []
+
+    def function(cursor, call):
+        unfinished.append(db.execute("SELECT * FROM sqlite_master"))
+        return run_sql(cursor, call)
+
+    steps = [("INSERT INTO child VALUES (1, 1)", ""), ("INSERT INTO child VALUES (5, 6)", "failed.*foreign key.*")]
+    batch(*steps, ("SELECT count(*) FROM child", "1"), db=db, function=function)
 
 
 @on_postgres
@@ -234,6 +255,21 @@ def test_a_repeat_whose_result_has_expired_is_told_so(cluster, connect):
                 client.call(tx, [1], ONE.encode())
             assert (expired.value.name, expired.value.may_have_place, expired.value.retry) == ("gone", True, False)
             assert client.call(uuid.uuid4(), [1], COUNT.encode()) == b"1"
+
+
+@pytest.mark.parametrize("cluster", [["ledger.retain_entries=1000", "archive.size=0"]], indirect=True)
+def test_a_call_is_not_applied_again_after_its_result_has_expired_and_the_servers_have_forgotten_it(cluster, connect):
+    tx = uuid.uuid4()
+    with ordain.Client(*cluster.address, timeout=60, in_flight_max=200) as client:
+        with replica(cluster, connect(), run_sql, keep_results=1e-6):
+            client.call(tx, [1], ONE.encode())
+            client.call(uuid.uuid4(), [1], COUNT.encode())
+        for sent in client.send_many((uuid.uuid4(), [9], b"x") for _ in range(3000)):
+            sent.result()
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_sql, keep_results=1e-6):
+        with pytest.raises(ordain.OrdainError, match="result has expired"):
+            client.call(tx, [1], ONE.encode())
+        assert client.call(uuid.uuid4(), [1], COUNT.encode()) == b"1"
 
 
 def test_results_expire_in_bounded_steps(cluster, connect):

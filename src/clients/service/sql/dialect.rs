@@ -11,7 +11,7 @@ pub(super) const RELEASE: &str = "RELEASE SAVEPOINT ordain_call";
 pub(super) const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT ordain_call";
 
 /// What follows a run of the function.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Run {
     Counts,
     /// It may have depended on how long the connection has lived. It is undone, and the function runs again.

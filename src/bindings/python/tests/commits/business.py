@@ -40,4 +40,4 @@ def bank(db, call):
 db = sqlite3.connect(url.removeprefix("sqlite:")) if url.startswith("sqlite:") else psycopg.connect(url)
 cluster = os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"]
 function = {"shop": shop, "bank": bank}[business]
-ordain.serve(*cluster, SHARD, db, function, replica=name, together=[1, 2], speculate=manner == "speculate")
+ordain.serve(*cluster, SHARD, db, function, replica=name, speculate=manner == "speculate")

@@ -163,8 +163,8 @@ def test_the_check_before_a_vote_changes_no_later_call(cluster, connect, schema)
     calls = [PLAIN[0][0], PLAIN[0][0], migration] * 10
     with (
         contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as partner,
-        replica(cluster, connect(), run_sql, together=[1, 2]),
-        replica(cluster, partner, lambda db, call: None, 2, together=[1, 2]),
+        replica(cluster, connect(), run_sql),
+        replica(cluster, partner, lambda db, call: None, 2),
         ordain.Client(*cluster.address, timeout=60, in_order=True) as client,
     ):
         replies = client.call_many((uuid.uuid4(), [1, 2], call.encode()) for call in calls)

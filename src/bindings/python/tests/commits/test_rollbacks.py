@@ -1,7 +1,9 @@
-"""With `speculate`, a call's result shows nothing of the calls that another shard has declined."""
+"""A call's result shows nothing of the calls that another shard has declined."""
 
 import contextlib
+import itertools
 import sqlite3
+import time
 import uuid
 
 import ordain
@@ -49,11 +51,12 @@ def has_run_ahead(runs, successes):
 def speculate(cluster, connect):
     """Checks the steps' answers. Returns whether the shards have speculated."""
 
-    def speculate(steps, db=None):
+    def speculate(steps, db=None, before_run=lambda cursor, call: None, delay=0, **options):
         runs = []
 
         def function(cursor, call):
             runs.append((1, call.order))
+            before_run(cursor, call)
             result = run_sql(cursor, call)
             if call.data.endswith(b" -- refuse"):
                 raise ordain.Declined("refused")
@@ -61,17 +64,17 @@ def speculate(cluster, connect):
 
         def partner(cursor, call):
             runs.append((2, call.order))
+            time.sleep(delay)
             if call.data.endswith(NO.encode()):
                 raise ordain.Declined("no")
 
-        options = {"together": [1, 2], "speculate": True}
         with (
             contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as other,
             replica(cluster, db or connect(), function, **options) as served,
             replica(cluster, other, partner, 2, **options),
             ordain.Client(*cluster.address, timeout=120, in_order=True) as client,
         ):
-            # Replicas speculate only after they have committed a call together.
+            # Both replicas have started once this is answered.
             client.call_all(uuid.uuid4(), [1, 2], b"SELECT 1")
             requests = ((uuid.uuid4(), [1, 2], call.encode()) for call, _ in steps)
             replies = sorted(client.call_many(requests), key=lambda reply: reply.user)
@@ -101,6 +104,68 @@ def test_numbers_have_no_gaps(speculate, connect, odd_step):
     assert speculate(among_draws([odd_step, (DRAW + NO, "declined")]))
 
 
+@pytest.mark.parametrize("schema", ["SELECT 1", TREE % "DEFERRED"], ids=["plain", "deferred"])
+def test_a_decline_leaves_the_earlier_calls_of_its_batch_in_place(speculate, connect, schema):
+    create_numbered(connect)
+    connect(autocommit=True).execute(schema)
+    runs = []
+
+    def note(cursor, call):
+        # The bookmark changes only with a commit, so it tells the batches apart.
+        query = "SELECT (SELECT bookmark FROM ordain_progress), count(*) FROM numbered"
+        runs.append((call.order, *cursor.execute(query).fetchone()))
+
+    odd_steps = [(DRAW + NO, "declined")]
+    if "tree" in schema:
+        odd_steps += [(CHILD_FIRST, ""), (CHILD_FIRST + NO, "declined"), (CHILD_FIRST, "")]
+    assert speculate(among_draws(odd_steps), before_run=note, delay=0.002)
+    rows_at_start = {}
+    for _, batch, rows in runs:
+        rows_at_start.setdefault(batch, rows)
+    first_reruns = [run for before, run in itertools.pairwise(runs) if run[0] <= before[0]]
+    assert any(rows > rows_at_start[batch] for _, batch, rows in first_reruns)
+
+
+def test_numbers_have_no_gaps_in_a_long_batch_whose_savepoints_are_far_apart(speculate, connect):
+    create_numbered(connect)
+    assert speculate(among_draws([(DRAW + NO, "declined")], rounds=10, gap=101), delay=0.0005)
+
+
+@on_postgres
+def test_a_decline_of_another_shard_keeps_prepared_statements(cluster, connect):
+    create_numbered(connect)
+    prepared_at = []
+
+    # The time is no result, since it would differ between replicas.
+    def function(cursor, call):
+        if call.data != b"look":
+            return run_sql(cursor, call)
+        query = f"SELECT prepare_time FROM pg_prepared_statements WHERE statement = '{DRAW}'"
+        prepared_at.extend(cursor.execute(query).fetchall())
+
+    def partner(cursor, call):
+        if call.data.endswith(NO.encode()):
+            raise ordain.Declined("no")
+
+    with (
+        contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as other,
+        replica(cluster, connect(), function),
+        replica(cluster, other, partner, 2),
+        ordain.Client(*cluster.address, timeout=120, in_order=True) as client,
+    ):
+        for _ in range(2):
+            steps = among_draws([(DRAW + NO, "declined")], rounds=4)
+            replies = client.call_many((uuid.uuid4(), [1, 2], call.encode()) for call, _ in steps)
+            assert sum(bool(reply.error) for reply in replies) == 4
+            client.call(uuid.uuid4(), [1], b"look")
+    assert len(prepared_at) >= 2 and len(set(prepared_at)) == 1
+
+
+def test_without_speculation_no_shard_runs_ahead(speculate, connect):
+    create_numbered(connect)
+    assert not speculate(among_draws([(DRAW + NO, "declined")], rounds=3), speculate=False)
+
+
 @on_postgres
 @pytest.mark.parametrize(
     "change",
@@ -116,7 +181,7 @@ def test_a_declined_change_of_a_sequence_is_taken_back(speculate, connect, caplo
     assert "sequence" not in caplog.text
 
 
-def test_a_failure_that_only_a_trial_has_seen_is_not_logged(speculate, connect, caplog):
+def test_a_failure_that_only_a_false_state_has_caused_is_not_logged(speculate, connect, caplog):
     connect(autocommit=True).execute("CREATE TABLE once (id integer UNIQUE)")
     steps = []
     for number in range(0, 100, 10):
@@ -175,7 +240,7 @@ def test_a_deferred_trigger_runs_while_deferred_keys_are_still_deferred(speculat
 
 
 @on_postgres
-def test_a_new_constraint_has_its_own_mode_in_a_trial(speculate, connect):
+def test_a_new_constraint_has_its_own_mode_behind_undecided_calls(speculate, connect):
     create_numbered(connect)
     connect(autocommit=True).execute(TREE % "DEFERRED")
     migration = f"DROP TABLE tree & {TREE % 'IMMEDIATE'} & {CHILD_FIRST}"
@@ -183,7 +248,7 @@ def test_a_new_constraint_has_its_own_mode_in_a_trial(speculate, connect):
 
 
 @on_postgres
-def test_no_setting_reaches_the_next_call_of_a_trial(speculate, connect):
+def test_no_setting_reaches_the_next_call_of_a_vote(speculate, connect):
     create_numbered(connect)
     probe = ("SHOW work_mem", "4MB")
     change = "SET LOCAL work_mem = '9MB'"
@@ -191,7 +256,7 @@ def test_no_setting_reaches_the_next_call_of_a_trial(speculate, connect):
 
 
 @on_sqlite
-def test_no_pragma_reaches_the_next_call_of_a_trial(speculate, connect):
+def test_no_pragma_reaches_the_next_call_of_a_vote(speculate, connect):
     create_numbered(connect)
     connect(autocommit=True).execute(TREE % "IMMEDIATE")
     deferring = (f"PRAGMA defer_foreign_keys = ON & {CHILD_FIRST}", "")
@@ -199,7 +264,7 @@ def test_no_pragma_reaches_the_next_call_of_a_trial(speculate, connect):
 
 
 @on_sqlite
-def test_a_conflict_that_rolls_back_a_trial_fails_only_its_own_call(speculate, connect):
+def test_a_conflict_that_rolls_back_a_batch_fails_only_its_own_call(speculate, connect):
     create_numbered(connect)
     conflict = ("INSERT OR ROLLBACK INTO seen VALUES (NULL)", "failed")
     assert speculate(among_draws([conflict, (DRAW + NO, "declined"), conflict, conflict], rounds=4))
