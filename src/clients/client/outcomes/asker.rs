@@ -212,7 +212,7 @@ impl Questions {
         Ok(self.table.add(open, AT_ONCE))
     }
 
-    /// Opens a question whether a participant is a service, whose result [`role::is_service`] reads.
+    /// Opens a question whether a participant is a service, whose result [`role::knows_ids_after`] reads.
     pub(crate) fn ask_if_service(&mut self, participant: NodeId, deadline: LocalTime) -> Result<u32, OutcomeError> {
         let ticket =
             Ticket { landmark: Landmark::NONE, sender: None, participants: [participant].into_iter().collect() };

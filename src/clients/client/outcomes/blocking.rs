@@ -9,7 +9,7 @@ use ordain_os::{clock, poll};
 use ordain_session::channel::CLEAR_TTL;
 use ordain_session::shared::outcome_error::OutcomeError;
 use ordain_session::shared::ticket::Ticket;
-use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerSet, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, SERVERS_MAX, ServerSet, Span, Timestamp};
 use ordain_wire::client::ToClient;
 
 use super::responder::{Question, Reply};
@@ -246,6 +246,13 @@ impl Outcomes {
     pub(crate) fn answer_only(&mut self, instance: Instance) {
         if let Some(responder) = &mut self.sides.responder {
             responder.answer_only(instance);
+        }
+    }
+
+    /// For a service's replica: lets callers retry without their tokens, if those are of this order number or later.
+    pub(crate) const fn know_ids_after(&mut self, order: OrderNo) {
+        if let Some(responder) = &mut self.sides.responder {
+            responder.knows_ids_after = Some(order);
         }
     }
 

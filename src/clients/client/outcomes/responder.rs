@@ -27,8 +27,10 @@ const WAITER_TTL: Span = Span::secs(3);
 pub(super) const EXPIRED: Verb = Verb::Watched;
 
 /// The question whether a participant is a service. It names no transaction, and the responder answers it by itself.
+/// A service answers with the order number after which it remembers every id, and any other responder with nothing.
 pub(crate) mod role {
     use ordain_session::shared::outcome_error::OutcomeError;
+    use ordain_types::OrderNo;
     use ordain_wire::data::relay::Subject;
     use ordain_wire::history::Landmark;
 
@@ -38,12 +40,13 @@ pub(crate) mod role {
         subject.landmark == Landmark::NONE && subject.number == NUMBER
     }
 
-    pub(super) fn answer(is_service: bool) -> [u8; 1] {
-        [is_service.into()]
+    pub(super) const fn answer(knows_ids_after: OrderNo) -> [u8; 8] {
+        knows_ids_after.get().to_le_bytes()
     }
 
-    pub(crate) fn is_service(outcome: Result<Vec<u8>, OutcomeError>) -> bool {
-        outcome.is_ok_and(|bytes| bytes == answer(true))
+    /// `None` unless a service has answered.
+    pub(crate) fn knows_ids_after(outcome: Result<Vec<u8>, OutcomeError>) -> Option<OrderNo> {
+        Some(OrderNo::new(u64::from_le_bytes(outcome.ok()?.try_into().ok()?)))
     }
 }
 
@@ -104,6 +107,8 @@ pub(super) struct Responder {
     pub(super) id: NodeId,
     /// The only instance whose servers it answers. `None` if the program's outcomes hold in every instance.
     instance: Option<Instance>,
+    /// What a service's replica says when it is asked for its [`role`], once it knows.
+    pub(super) knows_ids_after: Option<OrderNo>,
     given: Kept,
     pub(super) watchers: Watchers,
     waiters: BTreeMap<(Key, Asker), Waiter>,
@@ -127,6 +132,7 @@ impl Responder {
             return;
         }
         self.instance = Some(instance);
+        self.knows_ids_after = None;
         self.given = Kept::default();
         self.watchers = Watchers::default();
         self.waiters.clear();
@@ -226,7 +232,13 @@ impl Responder {
         // In `bytes`, the server names a participant that the asker may read, if there is one.
         let Relay { mut subject, asker, bytes, .. } = *question;
         if role::is_asked_by(subject) {
-            Recipient { server, asker, subject }.send(Verb::Outcome, &role::answer(self.is_service()), outbox);
+            let recipient = Recipient { server, asker, subject };
+            match self.knows_ids_after {
+                Some(order) => recipient.send(Verb::Outcome, &role::answer(order), outbox),
+                // The asker will repeat its question.
+                None if self.is_service() => {}
+                None => recipient.send(Verb::Outcome, &[], outbox),
+            }
             return;
         }
         let readable = Participants::new(bytes).get(0);

@@ -91,6 +91,9 @@ impl Answers {
         if !replica.is_batch_open() {
             self.give_new_results(replica, store, now)?;
         }
+        if let Some(order) = replica.knows_ids_after() {
+            self.outcomes.know_ids_after(order);
+        }
         if !replica.is_busy() {
             self.moved_at = now;
         }

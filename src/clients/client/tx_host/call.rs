@@ -230,7 +230,7 @@ impl Client {
         sides.questions.poll(now, &mut sides.outbox);
         while let Some((id, Answer { outcome, declined_by })) = sides.questions.table.collect_next() {
             let Some(ended) = results.calls.asked.remove(&id) else {
-                results.calls.late.on_answer(id, role::is_service(outcome), &mut self.machine);
+                results.calls.late.on_answer(id, role::knows_ids_after(outcome), &mut self.machine);
                 continue;
             };
             let call = results.calls.all.get_mut(&ended.sent.handle);

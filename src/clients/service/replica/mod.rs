@@ -143,6 +143,14 @@ impl ServiceReplica {
         self.position
     }
 
+    /// The order number after which its store has the id of every call, since earlier releases deleted old ids. `None`
+    /// until the ledger has taken over from them.
+    #[must_use]
+    pub fn knows_ids_after(&self) -> Option<OrderNo> {
+        let standing = self.decisions.standing;
+        (self.voting.has_joined && standing.decided >= self.committed()).then_some(standing.base)
+    }
+
     const fn committed(&self) -> u64 {
         self.bookmark.position().seq.get()
     }

@@ -67,6 +67,7 @@ pub struct Batch {
 impl Batch {
     /// `len` encoded transactions, the last of which has the number of `bookmark`.
     #[doc(hidden)]
+    #[must_use]
     pub const fn new(bytes: Vec<u8>, len: usize, bookmark: Bookmark) -> Self {
         Self { bytes, len, bookmark }
     }
@@ -78,6 +79,7 @@ impl Batch {
 
     /// The transaction with this index, which begins at `offset` bytes, and the offset of the next.
     #[doc(hidden)]
+    #[must_use]
     pub fn at(&self, index: usize, offset: usize) -> Option<(Transaction<'_>, usize)> {
         let (view, len) = split(&self.bytes[offset..]).next()?;
         Some((self.numbered(index, view), offset + len))

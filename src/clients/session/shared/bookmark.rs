@@ -72,6 +72,7 @@ impl Bookmark {
     pub const LEN_MAX: usize = 127;
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn new(participant: Option<NodeId>, position: Position) -> Self {
         Self {
             instance: position.instance,
@@ -83,11 +84,13 @@ impl Bookmark {
 
     /// The bookmark of a subscription that begins at its cursor, until it knows where that is.
     #[doc(hidden)]
+    #[must_use]
     pub const fn at_cursor(participant: Option<NodeId>, position: Position) -> Self {
         Self { sequence: Sequence::AtCursorOf(participant), ..Self::new(participant, position) }
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_at_cursor(self) -> bool {
         matches!(self.sequence, Sequence::AtCursorOf(_))
     }
@@ -117,6 +120,7 @@ impl Bookmark {
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn knowing(self, landmark: Landmark) -> Self {
         Self { landmark, ..self }
     }
@@ -158,6 +162,7 @@ impl From<Position> for Bookmark {
 }
 
 #[doc(hidden)]
+#[must_use]
 pub fn checksum(body: &str) -> String {
     blake3::hash(body.as_bytes()).to_hex()[..8].to_owned()
 }

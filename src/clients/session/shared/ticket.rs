@@ -51,6 +51,7 @@ impl Ticket {
     /// R-OUTCOME: whether an asker may know the outcome. Its server vouches that it may read the participant
     /// `readable`, or with `None` only that it may write.
     #[doc(hidden)]
+    #[must_use]
     pub fn admits(&self, asker: Principal, readable: Option<NodeId>) -> bool {
         match readable {
             Some(participant) => self.participants.contains(&participant),

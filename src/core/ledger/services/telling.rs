@@ -34,7 +34,14 @@ impl Services {
         let slot = &self.slots[index];
         let pending = slot.pending().fold(0_u16, |calls, entry| calls.saturating_add(entry.calls));
         let awaited = self.awaited(index);
-        Standing { decided: slot.decided, checksum: slot.checksum, skipped: slot.skipped, pending, awaited }
+        Standing {
+            decided: slot.decided,
+            checksum: slot.checksum,
+            skipped: slot.skipped,
+            base: slot.base,
+            pending,
+            awaited,
+        }
     }
 
     /// Writes a service's next decision, without hints.

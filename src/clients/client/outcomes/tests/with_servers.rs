@@ -3,11 +3,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::LocalCluster;
 use ordain_session::shared::decline;
+use ordain_types::OrderNo;
 use ordain_wire::data::relay::RESULT_MAX;
 
 use super::*;
 use crate::{Ask, Bookmark, CallError, Client, Cluster, Connector, Options, OrderError, RetryId, SendError};
 
+/// What a service says that has never run under an earlier release.
+const SERVICE: Option<OrderNo> = Some(OrderNo::new(0));
 const DOWN: NodeId = NodeId::new(77);
 const LONG: Span = Span::secs(60);
 
@@ -24,11 +27,12 @@ fn tx(number: u128) -> TxId {
 }
 
 /// Answers the calls of [`ID`] by their payloads until `is_done`: with as many bytes as that says, or with a failure.
-fn respond(connector: &Connector, is_service: bool, is_done: &AtomicBool) {
+fn respond(connector: &Connector, knows_ids_after: Option<OrderNo>, is_done: &AtomicBool) {
     let mut outcomes = connector.outcomes(Some(ID)).unwrap();
     let mut feed = connector.subscribe(Some(ID), Bookmark::START).unwrap();
-    if is_service {
+    if let Some(order) = knows_ids_after {
         outcomes.answer_only(connector.connect(Options { timeout: LONG, ..Options::default() }).unwrap().instance());
+        outcomes.know_ids_after(order);
     }
     // Relaxed, like the store in `Stop`: the flag publishes no data.
     while !is_done.load(Ordering::Relaxed) {
@@ -48,7 +52,7 @@ fn respond(connector: &Connector, is_service: bool, is_done: &AtomicBool) {
     }
 }
 
-fn with_responder(local: &LocalCluster, is_service: bool, test: impl FnOnce()) {
+fn with_responder(local: &LocalCluster, knows_ids_after: Option<OrderNo>, test: impl FnOnce()) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -60,7 +64,7 @@ fn with_responder(local: &LocalCluster, is_service: bool, test: impl FnOnce()) {
     let connector = connector(local);
     std::thread::scope(|scope| {
         let _stop = Stop(&is_done);
-        scope.spawn(|| respond(&connector, is_service, &is_done));
+        scope.spawn(|| respond(&connector, knows_ids_after, &is_done));
         // This waits until the responder listens.
         connect(local, LONG).call(tx(u128::MAX), &[ID], b"0").unwrap();
         test();
@@ -104,7 +108,7 @@ fn pass_retention(local: &LocalCluster) {
 #[test]
 fn results_as_long_as_payloads_pass_the_servers() {
     let local = LocalCluster::start(3).unwrap();
-    with_responder(&local, true, || {
+    with_responder(&local, SERVICE, || {
         let mut client = connect(&local, LONG);
         for (number, len) in (1..).zip([1_024, 1_025, 8_193, RESULT_MAX]) {
             assert!(client.call(tx(number), &[ID], len.to_string().as_bytes()).unwrap() == random_bytes(0, len));
@@ -119,7 +123,7 @@ fn results_as_long_as_payloads_pass_the_servers() {
 #[test]
 fn a_caller_learns_which_shard_is_down() {
     let local = LocalCluster::start(1).unwrap();
-    with_responder(&local, true, || {
+    with_responder(&local, SERVICE, || {
         let stalled = connect(&local, Span::secs(2)).call(tx(1), &[ID], b"stall").unwrap_err();
         assert!(matches!(&stalled, CallError::Outcome(OutcomeError::Stalled(why)) if why.ends_with("77")), "{stalled}");
         let abandoned = connect(&local, LONG).call(tx(2), &[DOWN, ID], b"abandon").unwrap_err();
@@ -134,8 +138,11 @@ fn a_call_with_a_forgotten_id_goes_on_only_if_all_of_its_participants_are_servic
     let ids: Vec<_> = (0..100).map(|_| client.new_id().unwrap()).collect();
     pass_retention(&local);
     let is_refused = |error| matches!(error, CallError::Send(SendError::Order(OrderError::WindowExceeded)));
-    with_responder(&local, false, || assert!(is_refused(client.call(ids[0], &[ID], b"5").unwrap_err())));
-    with_responder(&local, true, || {
+    with_responder(&local, None, || assert!(is_refused(client.call(ids[0], &[ID], b"5").unwrap_err())));
+    // An earlier release may have applied the call, and then deleted its id.
+    let upgraded = Some(OrderNo::new(ids[0].token().order().get() + 1));
+    with_responder(&local, upgraded, || assert!(is_refused(client.call(ids[0], &[ID], b"5").unwrap_err())));
+    with_responder(&local, SERVICE, || {
         assert!(is_refused(client.call(ids[0], &[ID, DOWN], b"5").unwrap_err()));
         assert!(is_refused(client.send(ids[0], &[ID], b"5").unwrap_err().into()));
         assert_eq!(client.call(ids[0], &[ID], b"5").unwrap(), random_bytes(0, 5));

@@ -73,13 +73,14 @@ impl Machine {
         }
     }
 
-    /// A call that the servers have refused as too late, with its participants. It stays in flight until
-    /// [`Machine::settle_late_call`], or its timeout.
+    /// A call that the servers have refused as too late, with its token's number and its participants. It stays in
+    /// flight until [`Machine::settle_late_call`], or its timeout.
     #[inline]
-    pub fn next_late_call(&mut self) -> Option<(Handle, Vec<NodeId>)> {
+    pub fn next_late_call(&mut self) -> Option<(Handle, OrderNo, Vec<NodeId>)> {
         while let Some(handle) = self.late_calls.pop() {
             if self.flight_of(handle).is_some() {
-                return Some((handle, Participants::new(self.pool.participants(handle.slot)).iter().collect()));
+                let since = self.token_of_late_call(handle.slot).map(|token| token.order()).unwrap_or_default();
+                return Some((handle, since, Participants::new(self.pool.participants(handle.slot)).iter().collect()));
             }
         }
         None

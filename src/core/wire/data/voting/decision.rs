@@ -17,6 +17,8 @@ pub struct Standing {
     pub checksum: u64,
     /// The position of the last call that an earlier release has applied, and that has had no vote here.
     pub skipped: u64,
+    /// That call's order number.
+    pub base: OrderNo,
     /// How many of the following calls have an entry that waits.
     pub pending: u16,
     /// The mask of the participants that have yet to vote on the first of those.
@@ -125,6 +127,7 @@ impl<'a> Decision<'a> {
             decided: input.word()?,
             checksum: input.word()?,
             skipped: input.word()?,
+            base: OrderNo::new(input.word()?),
             pending: input.short()?,
             awaited: input.word()?,
         };
@@ -132,8 +135,8 @@ impl<'a> Decision<'a> {
     }
 
     pub(super) fn write<'r, 'o, E: Extend<u8>>(&self, out: &'r mut Output<'o, E>) -> &'r mut Output<'o, E> {
-        let Standing { decided, checksum, skipped, pending, awaited } = self.standing;
-        out.word(self.after).word(decided).word(checksum).word(skipped).short(pending).word(awaited);
+        let Standing { decided, checksum, skipped, base, pending, awaited } = self.standing;
+        out.word(self.after).word(decided).word(checksum).word(skipped).word(base.get()).short(pending).word(awaited);
         out.raw(self.notes.bytes())
     }
 }
