@@ -173,6 +173,8 @@ pub enum Fix {
     KeepVotes,
     /// A replica stores the last decision on which its commits rest.
     StoreVotePosition,
+    /// It reads all messages after that decision again, since a restore may have replaced them.
+    ReadFromBasis,
     /// A replica does not apply a repeated id.
     ApplyIdOnce,
     /// A replica drops the calls in its hand that a restore has lost.

@@ -168,7 +168,12 @@ impl Start {
         let obstacle = match self.add_cursors(settings, store.bookmark()?, has_voted) {
             Ok(Ok(membership)) => {
                 return Ok(match VotePosition::read(&stored)? {
-                    Some(position) => Next::Done(membership, VotePosition { basis: self.basis, ..position }),
+                    Some(position) => {
+                        // Only the basis has been checked. A restore may have given the later numbers to other messages.
+                        let read = position.read.min(self.basis.position().seq);
+                        mutate!(ReadFromBasis => let read = position.read);
+                        Next::Done(membership, VotePosition { read, basis: self.basis, ..position })
+                    }
                     None => {
                         let upgrade = Upgrade::open(settings, self.instance, &membership.votes, store)?;
                         Next::Now(Step::Upgrade(Box::new(upgrade), membership))
