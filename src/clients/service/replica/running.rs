@@ -72,7 +72,8 @@ impl ServiceReplica {
     pub(super) fn run_next(&mut self, now: LocalTime, program: &mut dyn Program) -> Result<(), Stop> {
         let index = self.batch.tried.len();
         let tried = if index < self.decided_count() {
-            Tried { was_decided: true, ..self.follow(index, program)? }
+            let Some(tried) = self.follow(index, program)? else { return Ok(()) };
+            Tried { was_decided: true, ..tried }
         } else {
             self.calls.timing_mut(index).tried_at.get_or_insert(now);
             let Some(tried) = self.try_call(index, now, program)? else { return Ok(()) };
@@ -102,26 +103,23 @@ impl ServiceReplica {
         Setting { service: self.options.service, received, is_tentative: false, keeps_effects: true }
     }
 
-    /// R-FOLLOW: applies a decided call, or stops the replica.
-    fn follow(&mut self, index: usize, program: &mut dyn Program) -> Result<Tried, Stop> {
+    /// R-FOLLOW: applies a decided call, or stops the replica. `None` if the batch has ended before it instead.
+    fn follow(&mut self, index: usize, program: &mut dyn Program) -> Result<Option<Tried>, Stop> {
         let position = self.position_of(index);
         if self.decisions.failures.contains_key(&position) {
             self.check_peers_decline(index, program)?;
-            return Ok(Tried::without_effects(Said::Nothing, VerdictsRead::default()));
+            return Ok(Some(Tried::without_effects(Said::Nothing, VerdictsRead::default())));
         }
         let is_skipped = self.decisions.is_skipped(position);
-        let received = if is_skipped {
-            self.others(index).map(|id| (id, Received::Unknown)).collect()
-        } else {
-            self.received(index, Source::Ledger)
-        };
+        let received = if is_skipped { self.unknown_verdicts(index) } else { self.received(index, Source::Ledger) };
         let (run, read) = self.run_function(index, self.setting(received), program)?;
         let call = &self.calls[index];
         let difference = match run {
-            Run::Succeeded { result, verdict, kept } => return Ok(yes(call, Ok(result), verdict, read, kept)),
+            Run::Succeeded { result, verdict, kept } => return Ok(Some(yes(call, Ok(result), verdict, read, kept))),
             Run::Declined(reason) if call.is_local || is_skipped => {
-                return Ok(yes(call, Err(reason), None, read, None));
+                return Ok(Some(yes(call, Err(reason), None, read, None)));
             }
+            Run::Raised(reason) if is_skipped => return self.on_skipped_call_raised(index, reason, program),
             Run::Declined(reason) | Run::Raised(reason) => Difference::Raised(reason),
             Run::Lacks(giver) if is_skipped => return Err(Stop::VerdictGone(call.order, giver)),
             Run::Lacks(_) => Difference::OtherVerdicts,
@@ -136,7 +134,34 @@ impl ServiceReplica {
             Difference::Raised(reason) => reason,
             _ => "the function needs a verdict that the deciding replica did not read".to_owned(),
         };
-        Ok(yes(call, Err(reason), None, read, None))
+        Ok(Some(yes(call, Err(reason), None, read, None)))
+    }
+
+    /// No vote says what became of a call that an earlier release has applied. If it fails here, and that is not this
+    /// replica's own fault, it has failed there too.
+    fn on_skipped_call_raised(
+        &mut self,
+        index: usize,
+        reason: String,
+        program: &mut dyn Program,
+    ) -> Result<Option<Tried>, Stop> {
+        if index > 0 {
+            self.batch.cut_at(index);
+            return Ok(None);
+        }
+        self.rule_out_own_fault(&reason, self.unknown_verdicts(index), program)?;
+        self.batch.roll_back(0, program.store())?;
+        let call = &self.calls[index];
+        self.warnings.push(format!(
+            "transaction {} has failed here ({reason}). An earlier release applied it without a vote, so check that it \
+             failed at the other replicas too",
+            call.order
+        ));
+        Ok(Some(yes(call, Err(reason), None, VerdictsRead::default(), None)))
+    }
+
+    fn unknown_verdicts(&self, index: usize) -> Vec<(NodeId, Received)> {
+        self.others(index).map(|id| (id, Received::Unknown)).collect()
     }
 
     /// The peer that has declined a call to several shards, if this replica should see whether it agrees.
@@ -221,9 +246,21 @@ impl ServiceReplica {
             self.doubts.distrust_hints(self.position_of(index));
             return Ok(Some(Tried::without_effects(Said::Missing, self.read_now(index, read, Source::Ledger))));
         }
-        // A failure by chance, and a store that cannot write, are this replica's own faults.
-        let setting = Setting { keeps_effects: false, ..self.setting(self.received(index, Source::Ledger)) };
-        let (Run::Raised(_), _) = self.run_function(index, setting, program)? else {
+        self.rule_out_own_fault(&reason, self.received(index, Source::Ledger), program)?;
+        self.abort_batch(program.store())?;
+        self.doubts.begin(self.position_of(index), reason, read, now);
+        Ok(None)
+    }
+
+    /// The batch's first call has failed. Stops the replica if that was by chance, or if its store cannot write.
+    fn rule_out_own_fault(
+        &mut self,
+        reason: &str,
+        received: Vec<(NodeId, Received)>,
+        program: &mut dyn Program,
+    ) -> Result<(), Stop> {
+        let setting = Setting { keeps_effects: false, ..self.setting(received) };
+        let (Run::Raised(_), _) = self.run_function(0, setting, program)? else {
             let text = format!(
                 "the service's function failed ({reason}), but a second run of the same call did not fail. The \
                  function must be deterministic, so the fault is probably local. Check this replica's host and database"
@@ -235,9 +272,7 @@ impl ServiceReplica {
         if tests_store {
             program.store().test_write()?;
         }
-        self.abort_batch(program.store())?;
-        self.doubts.begin(self.position_of(index), reason, read, now);
-        Ok(None)
+        Ok(())
     }
 
     /// Why an undecided call is to fail without running.
