@@ -73,7 +73,9 @@ pub(super) fn draw_transfer(plan: &Plan, rng: &mut fastrand::Rng) -> Transfer {
         ..deposit(rng, &participants)
     };
     if plan.has_long_data && one_in(rng, 5) {
-        let longest = u16::try_from(VERDICT_MAX).expect("a verdict is short");
+        // A vote or a decision must not fill more than half of its quota.
+        let longest = if plan.has_small_backlogs { 1_500 } else { VERDICT_MAX };
+        let longest = u16::try_from(longest).expect("a verdict is short");
         transfer.output_len = if rng.bool() { longest } else { rng.u16(500..longest) };
     }
     // Longer or more memos would fill the backlog of a replica that is away.

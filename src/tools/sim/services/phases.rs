@@ -28,7 +28,7 @@ impl World {
                 replica.process.kill();
             }
         }
-        for _ in 0..self.rng.usize(1..4) {
+        for _ in 0..self.rng.usize(1..3) {
             let transfers = draw_transfers(&self.plan, &mut self.rng);
             self.add_caller(transfers);
         }
@@ -96,8 +96,8 @@ impl World {
 
     /// Makes many calls at once, so that they share votes.
     fn add_burst(&mut self) {
-        for _ in 0..self.rng.usize(2..6) {
-            let count = self.rng.usize(1..5);
+        for _ in 0..self.rng.usize(2..5) {
+            let count = self.rng.usize(1..4);
             let transfers: Vec<_> = (0..count).map(|_| draw_transfer(&self.plan, &mut self.rng)).collect();
             let caller = self.some_caller();
             let waits = self.rng.bool();
@@ -115,7 +115,7 @@ impl World {
     }
 
     fn strike_for_a_while(&mut self) -> Result<(), Broken> {
-        for strike in 0..self.rng.u32(1..9) {
+        for strike in 0..self.rng.u32(1..7) {
             if strike == 0 || one_in(&mut self.rng, 4) {
                 self.add_burst();
             }

@@ -136,10 +136,10 @@ impl Plan {
             _ => Trouble::Namesake,
         };
         // Idle replicas take most of the steps, so large clusters are rare.
-        let shards = if one_in(rng, 6) { rng.u32(5..=8) } else { pick(rng, &[2, 2, 3, 3, 4]) };
+        let shards = if one_in(rng, 8) { rng.u32(5..=8) } else { pick(rng, &[2, 2, 3, 3, 4]) };
         let mut plan = Self {
             shards,
-            replicas: if shards > 4 { pick(rng, &[1, 1, 1, 2, 2, 3]) } else { pick(rng, &[1, 1, 2, 2, 3]) },
+            replicas: if shards > 4 { pick(rng, &[1, 1, 1, 1, 1, 2, 2, 3]) } else { pick(rng, &[1, 1, 2, 2, 3]) },
             speculation: pick(rng, &[Speculation::None, Speculation::Mixed, Speculation::All, Speculation::All]),
             trouble,
             trouble_from: rng.u64(1..6),

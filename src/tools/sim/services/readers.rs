@@ -94,7 +94,7 @@ impl Reader {
             let most = pick(&mut self.rng, &[1, 30, 200]);
             poll::pause(Span::millis(self.rng.u64(0..most)))?;
             let database = &self.databases[self.rng.usize(..self.databases.len())];
-            let timeout = Span::millis(pick(&mut self.rng, &[2, 100, 400, 400]));
+            let timeout = Span::millis(pick(&mut self.rng, &[2, 100, 400, 2_000]));
             let read = self.read(database, timeout);
             let mut log = self.log.borrow_mut();
             match read {
@@ -115,6 +115,18 @@ impl Reader {
             self.read(database, Span::secs(60))?;
         }
         Ok(())
+    }
+
+    /// Reads three times, with pauses of 30 ms and 60 ms. A script makes the second read time out.
+    #[cfg(test)]
+    pub(super) fn read_after_timeout(self) -> Exit {
+        let pause = |ms| poll::pause(Span::millis(ms * super::world::SPEED));
+        let database = &self.databases[0];
+        self.read(database, Span::secs(60))?;
+        pause(30)?;
+        assert!(matches!(self.read(database, Span::millis(2)), Err(FreshError::Timeout(_))));
+        pause(60)?;
+        Ok(self.read(database, Span::secs(60))?)
     }
 
     fn read(&self, database: &Database, timeout: Span) -> Result<(), FreshError> {

@@ -94,7 +94,9 @@ impl World {
     /// the archive has come so far.
     pub(super) fn restore_servers(&mut self, backup: Memory, to: Option<u64>) -> Result<Restore, Broken> {
         let cluster = &mut self.cluster;
-        let archive = cluster.machines[0].disk.files.clone();
+        if let Some(server) = cluster.machines[0].server.as_mut().filter(|_| to.is_some()) {
+            server.close_archive(cluster.now);
+        }
         cluster.cut_all_power();
         let old_order = cluster.order.clone();
         let confirmed = [cluster.settings.remembered];
@@ -102,7 +104,7 @@ impl World {
         let request = Request { confirmed: &confirmed, allows_gaps: true, ..Request::default() };
         let mut command = operator::Restore { request, backups: vec![backup], ..Default::default() };
         if let Some(number) = to {
-            command.archive = Some(archive.synced());
+            command.archive = Some(cluster.machines[0].disk.files.synced());
             command.request.to = Some(Point::Number(number));
         }
         let mut restored = cluster.try_restore(&command)?;

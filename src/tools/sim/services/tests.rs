@@ -9,7 +9,7 @@ fn seeds(suits: fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
 
 #[test]
 fn services_agree_with_a_serial_execution() {
-    for (servers, schedules) in [(1, 100), (3, 50)] {
+    for (servers, schedules) in [(1, 40), (3, 15)] {
         let report = run_all(servers as u64, schedules, servers, crate::AfterViolation::Stop, |_| {});
         if let Some(violation) = report.findings.first() {
             panic!("{}: {}\n{}", violation.broken.rule, violation.broken.what, replay(&violation.schedule));

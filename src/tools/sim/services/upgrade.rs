@@ -23,8 +23,15 @@ use super::world::World;
 use crate::check::Broken;
 use crate::cluster::Ordered;
 
-/// The outcome of each old call at each of its shards.
-type Outcomes = BTreeMap<(NodeId, OrderNo), Outcome>;
+/// What has become of an old call at one of its shards.
+struct Ran {
+    /// What the function has returned there.
+    own: Outcome,
+    /// The reason with which the call has failed, at any shard.
+    failure: Option<String>,
+}
+
+type Outcomes = BTreeMap<(NodeId, OrderNo), Ran>;
 
 fn hash(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(blake3::hash(bytes).as_bytes().as_chunks().0[0])
@@ -52,12 +59,12 @@ fn execute(order: &[Ordered]) -> Outcomes {
         let mut changed = accounts.clone();
         let run = |shard| (shard, changed.entry(shard).or_default().transact(shard, &transfer, &[]));
         let own: Vec<_> = transfer.shards().map(run).collect();
-        let failure = own.iter().map(|(_, outcome)| outcome).find(|outcome| outcome.is_err()).cloned();
+        let failure = own.iter().find_map(|(_, outcome)| outcome.clone().err());
         if failure.is_none() {
             accounts = changed;
         }
         for (shard, outcome) in own {
-            outcomes.insert((shard, number), failure.clone().unwrap_or(outcome));
+            outcomes.insert((shard, number), Ran { own: outcome, failure: failure.clone() });
         }
     }
     outcomes
@@ -116,9 +123,9 @@ impl OldReplica {
 
     fn apply(&self, call: &Transaction<'_>) -> Exit {
         let mut tables = self.disk.borrow_mut();
-        let result = match &self.outcomes[&(self.shard, call.order)] {
-            Ok(_) => format!("+{}", Hex(tables.account.transact(self.shard, &transfer_of(call), &[])?.as_bytes())),
-            Err(reason) => format!("!{}", Hex(reason.as_bytes())),
+        let result = match &self.outcomes[&(self.shard, call.order)].failure {
+            None => format!("+{}", Hex(tables.account.transact(self.shard, &transfer_of(call), &[])?.as_bytes())),
+            Some(reason) => format!("!{}", Hex(reason.as_bytes())),
         };
         let record: Record = format!("r1 {} {result}", call.ticket()).parse().map_err(|error| format!("{error}"))?;
         tables.rows.push(Rc::new(row_of(call.ts, &record)));
@@ -179,7 +186,7 @@ impl World {
                 let seq = self.cluster.sequence(shard).take_while(|call| call.order <= order).count() as u64;
                 let mut services = transfer.participants.clone();
                 services.sort_by_key(|id| (*id != shard, *id));
-                let vote = old_vote(seq, order, &outcomes[&(shard, order)], services.len() == 1);
+                let vote = old_vote(seq, order, &outcomes[&(shard, order)].own, services.len() == 1);
                 messages.push((services, vote));
                 self.count(Tried::OldVote);
             }

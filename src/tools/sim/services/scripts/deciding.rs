@@ -21,7 +21,7 @@ use crate::services::world::World;
 #[test]
 fn a_replica_commits_no_call_before_its_decision() {
     assert_needed(calm_plan(2, 1), Fix::CommitOnlyDecided, "before its decision", |world| {
-        start(world)?;
+        start_with(world, &[sound, sound])?;
         pause(world, 1);
         order_new(world, Kind::Sound, &[SHARD, OTHER])?;
         wait_ms(world, 100)?;

@@ -1,13 +1,12 @@
 //! Replicas whose functions or stores differ from those of their peers stop, or report it.
 use ordain_client::{Call, Failure, Registry};
-use ordain_os::poll;
 use ordain_types::{Fix, OrderNo, Span};
 use ordain_wire::data::votes;
 use ordain_wire::data::voting::Message;
 
 use super::steps::{
-    Returned, await_answer, call, expect_stop, has_stopped, has_warned, messages, order_new, pause, raises, resume,
-    rows, send, start, start_with, wait_ms,
+    Returned, await_answer, call, expect_stop, has_stopped, has_warned, is_slow, messages, order_new, pause, raises,
+    resume, rows, send, start, start_with, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::{Broken, hold};
@@ -85,8 +84,7 @@ fn a_trusted_replica_goes_on_with_the_decided_checksum() {
 }
 
 fn is_slow_and_wrong(database: &mut Connection, call: &mut Call<'_>) -> Returned {
-    poll::pause(Span::millis(150)).map_err(|error| Failure::Store(error.into()))?;
-    has_other_result(database, call)
+    is_slow(database, call).map(|_| b"another result".to_vec())
 }
 
 /// After a start, a replica's batches are small. So it commits the first calls of a long vote before it can compare.
@@ -140,11 +138,11 @@ fn the_later_of_two_processes_under_one_name_stops() {
 
 /// Has the second replica miss a failure, and then so many transactions that the servers no longer retain it.
 fn miss_a_failure(world: &mut World) -> Result<(), Broken> {
+    send(world, 40, &[SHARD])?;
     order_new(world, Kind::Unwanted, &[SHARD, OTHER])?;
     assert!(await_answer(world)?.is_err());
-    send(world, 100, &[SHARD])?;
-    world.run_until("the peer", |world| rows(world, 0) == 101)?;
-    wait_ms(world, 150)
+    send(world, 100, &[OTHER])?;
+    world.run_until("the other shard", |world| rows(world, 2) == 101)
 }
 
 #[test]
@@ -153,13 +151,15 @@ fn a_replica_that_has_missed_a_decision_stops() {
     assert_needed(plan, Fix::RequireAllDecisions, "the replica", |world| {
         start_with(world, &[sound, sound, sound, sound])?;
         world.replicas[1].process.kill();
+        miss_a_failure(world)?;
+        // The operator moves its vote cursor to the end.
         let cursor = votes::vote_cursor(world.replicas[1].cursor).unwrap();
+        let last = world.cluster.ledger().unwrap().backlog(cursor).unwrap().last;
         let connector = world.cluster.connector("responder");
-        world.run_program("the removal", move || {
-            Registry::from(connector.reader(Span::secs(60))?).remove_cursor(cursor)?;
+        world.run_program("the operator", move || {
+            Registry::from(connector.reader(Span::secs(60))?).ack_cursor(cursor, last)?;
             Ok(())
         })?;
-        miss_a_failure(world)?;
         expect_stop(world, 1, "no longer")?;
         hold!((rows(world, 1) == 0), "I50", "the replica has applied a call that has failed");
         Ok(())
@@ -177,9 +177,11 @@ fn the_servers_keep_the_decisions_for_a_replica_that_is_away() {
             world.replicas[1].process.kill();
             miss_a_failure(world)?;
             // It reads all decisions before it has followed them, and needs them again after a crash.
+            world.replicas[1].function = Some(is_slow);
             resume(world, 1);
             world.run_until("the first commits", |world| rows(world, 1) > 20)?;
             world.replicas[1].process.kill();
+            world.replicas[1].function = None;
             world.finish()
         },
     );

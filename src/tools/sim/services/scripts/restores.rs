@@ -1,4 +1,6 @@
 //! Restores and failovers, and the fresh reads and answers that cross them.
+use std::rc::Rc;
+
 use ordain_client::{Bookmark, CursorOptions, Registry, Ticket};
 use ordain_journal::memory::Memory;
 use ordain_protocol::mutations::RemovedRule;
@@ -6,8 +8,8 @@ use ordain_types::{Fix, Mutated, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
 
 use super::steps::{
-    call, expect_stop, freeze_in, has_stopped, order_new, pause, restore_from, resume, rows, send, settle_a_call,
-    start, veto_last_call, wait_ms,
+    call, expect_stop, freeze_in, has_stopped, is_slow, order_new, pause, restore_from, resume, rows, send,
+    settle_a_call, start, veto_last_call, wait_ms,
 };
 use super::{OTHER, SEEDS, SHARD, assert_needed, assert_passes, calm_plan, play, world_of};
 use crate::check::{Broken, hold};
@@ -18,7 +20,7 @@ use crate::services::coverage::Tried;
 use crate::services::database::Tables;
 use crate::services::log::FreezePoint;
 use crate::services::plan::{Disaster, Plan};
-use crate::services::readers::Reader;
+use crate::services::readers::{Database, Reader};
 use crate::services::world::World;
 use crate::standby;
 
@@ -41,7 +43,7 @@ fn a_restore_that_is_cut_between_a_vote_and_its_decisions_splits_no_call() {
             wait_ms(world, 10)?;
             let before = world.cluster.order.len();
             resume(world, 1);
-            wait_ms(world, 300)?;
+            wait_ms(world, 30)?;
             let first = world.cluster.order[before..].iter().find(|ordered| is_decision(ordered)).unwrap().order;
             let restore = world.restore_servers(backup, Some(first.get() - 1 + decisions_kept))?;
             world.continue_after(restore)?;
@@ -76,6 +78,28 @@ fn calls_that_are_lost_while_a_replica_is_frozen_reach_no_new_history() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_replica_drops_the_calls_in_its_hand_that_a_restore_has_lost() {
+    assert_needed(plan(1, 2), Fix::CheckHeldCalls, "has committed a lost call", |world| {
+        world.replicas[0].function = Some(is_slow);
+        start(world)?;
+        pause(world, 0);
+        send(world, 24, &[SHARD])?;
+        wait_ms(world, 20)?;
+        let backup = world.backup();
+        send(world, 2, &[SHARD])?;
+        world.run_until("the peer", |world| rows(world, 1) == 26)?;
+        resume(world, 0);
+        // It has received all calls and decisions when the servers fail.
+        world.run_until("the first commits", |world| rows(world, 0) >= 8)?;
+        world.cluster.cut_all_power();
+        wait_ms(world, 400)?;
+        hold!((rows(world, 0) <= 24), "R-LOST-CALL", "the replica has committed a lost call");
+        restore_from(world, backup)?;
+        world.finish()
+    });
 }
 
 #[test]
@@ -125,17 +149,40 @@ fn a_store_is_refused_if_a_restore_has_lost_the_decision_on_which_it_rests() {
 }
 
 #[test]
+fn a_replica_skips_no_message_that_has_the_number_of_one_which_a_restore_has_lost() {
+    assert_needed(plan(1, 2), Fix::ReadFromBasis, "does not go on", |world| {
+        start(world)?;
+        world.replicas[1].process.kill();
+        assert!(call(world, Kind::Sound, &[SHARD])?.is_ok());
+        wait_ms(world, 10)?;
+        let backup = world.backup();
+        // The peer's hello gets a decision that changes nothing. The replica reads it before it commits.
+        world.replicas[0].process.kill();
+        resume(world, 0);
+        wait_ms(world, 20)?;
+        resume(world, 1);
+        world.run_until("the commit", |world| rows(world, 1) == 1)?;
+
+        world.replicas[0].process.kill();
+        restore_from(world, backup)?;
+        order_new(world, Kind::Sound, &[SHARD])?;
+        wait_ms(world, 300)?;
+        hold!((rows(world, 1) == 2), "stuck", "the replica does not go on");
+        world.finish()
+    });
+}
+
+#[test]
 fn a_store_of_this_release_that_is_ahead_of_the_decisions_has_no_call_skipped() {
     assert_needed(plan(1, 1), Fix::SkipOnlyOldCalls, "goes on", |world| {
         let backup = fail_a_call_after_a_backup(world)?;
         world.run_until("the call to fail", World::have_calls_ended)?;
         world.replicas[0].process.kill();
-        let restore = world.restore_servers(backup, None)?;
-        world.advance_to(restore.boots_at)?;
         // Without its basis, the store gets past the check of its history.
         let mut disk = world.replicas[0].disk.borrow_mut();
         disk.votes = format!("{} {}", disk.votes.rsplit_once(' ').unwrap().0, Bookmark::START);
         drop(disk);
+        restore_from(world, backup)?;
         world.replicas[0].stays_stopped = true;
         expect_stop(world, 0, "have decided only")
     });
@@ -154,13 +201,11 @@ fn a_fresh_read_refuses_a_lost_call_whose_number_was_given_again() {
         assert!(call(world, Kind::Sound, &[SHARD])?.is_ok());
         // Otherwise the lost decision alone would be a reason to refuse.
         world.replicas[0].process.kill();
-        world.replicas[0].disk.borrow_mut().votes.clear();
+        let old = Tables { votes: String::new(), ..world.replicas[0].disk.take() };
         restore_from(world, backup)?;
         // The reader comes only when the sequence is as long again as the old database's.
-        let reader = world.programs.last_mut().expect("a restore starts a reader");
-        reader.pause(world.cluster.now + 100 * MS);
         order_new(world, Kind::Sound, &[SHARD])?;
-        *world.replicas[0].disk.borrow_mut() = Tables::default();
+        world.add_reader(vec![Database { shard: SHARD, disk: Rc::new(old.into()) }], Reader::read_some);
         world.finish()
     });
 }
@@ -284,6 +329,25 @@ fn a_fresh_read_waits_for_the_last_call() {
         world.add_reader(world.databases(), Reader::read_all);
         wait_ms(world, 20)?;
         resume(world, 0);
+        world.finish()
+    });
+}
+
+/// A read times out while the server stands still, and the next one finds that reply in its socket.
+#[test]
+fn a_fresh_read_takes_no_reply_to_an_earlier_question() {
+    assert_needed(calm_plan(1, 1), Fix::MatchFreshReply, "is stale", |world| {
+        start(world)?;
+        pause(world, 0);
+        let reader = world.programs.len();
+        world.add_reader(world.databases(), Reader::read_after_timeout);
+        wait_ms(world, 20)?;
+        world.cluster.machines[0].paused_until = world.cluster.now + 30 * MS;
+        wait_ms(world, 40)?;
+        send(world, 1, &[SHARD])?;
+        wait_ms(world, 100)?;
+        resume(world, 0);
+        world.run_until("the reader", |world| !world.programs[reader].is_running())?;
         world.finish()
     });
 }

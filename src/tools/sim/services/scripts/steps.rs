@@ -1,7 +1,8 @@
 //! The functions, steps and observations of which scripts are made.
 use ordain_client::{Call, Failure};
 use ordain_journal::memory::Memory;
-use ordain_types::{NodeId, ParticipantSeq};
+use ordain_os::poll;
+use ordain_types::{NodeId, ParticipantSeq, Span};
 use ordain_wire::data::voting::Message;
 
 use crate::check::{Broken, hold};
@@ -11,13 +12,18 @@ use crate::services::callers::deposit;
 use crate::services::check::message_in;
 use crate::services::database::Connection;
 use crate::services::log::FreezePoint;
-use crate::services::replicas::{Function, RAISED};
+use crate::services::replicas::{Function, RAISED, sound};
 use crate::services::world::World;
 
 pub(super) type Returned = Result<Vec<u8>, Failure>;
 
 pub(super) fn raises(_: &mut Connection, _: &mut Call<'_>) -> Returned {
     Err(RAISED.into())
+}
+
+pub(super) fn is_slow(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    poll::pause(Span::millis(150)).map_err(|error| Failure::Store(error.into()))?;
+    sound(database, call)
 }
 
 /// Starts the replicas with these functions. They stay stopped, and the script judges that.

@@ -1,7 +1,7 @@
 //! Stores of an earlier release go on, wherever they have stopped.
 use ordain_types::{Fix, NodeId, OrderNo};
 
-use super::steps::{expect_stop, resume, rows, settle_a_call, transfer, veto_last_call};
+use super::steps::{expect_stop, has_warned, resume, rows, settle_a_call, transfer, veto_last_call};
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::Broken;
 use crate::services::bank::Kind;
@@ -32,6 +32,18 @@ fn a_shard_that_has_applied_a_call_before_the_upgrade_is_left_out_of_its_vote() 
         assert!(world.log.borrow().coverage.has(Tried::Skip));
         world.empty_all_databases();
         world.finish()
+    });
+}
+
+#[test]
+fn an_empty_store_follows_a_skipped_call_that_raises() {
+    assert_passes(calm_plan(1, 1), |world| {
+        leave_behind(world, &[SHARD], &[Kind::Sound, Kind::Malformed, Kind::Sound], 0, &[3])?;
+        world.finish()?;
+        world.empty_all_databases();
+        world.finish()?;
+        assert!(has_warned(world, 0, "without a vote"));
+        Ok(())
     });
 }
 
