@@ -14,7 +14,7 @@
 //! | 0f955e9 | `archive` | whole and open archive files; since 80dc09f with rosters |
 //! | 80dc09f | `chain`, `service` | archives' chains and markers; votes, and all that a replica commits |
 //! | 332ea33 | `losses` | the interval log of a load with refused and unanswered requests |
-//! | 332ea33 | `partners` | votes with declines and verdicts, and the notes of shards that commit together |
+//! | 332ea33 | `partners` | votes with declines and verdicts, of shards that commit together |
 //! | 4dee3dd9 | `long-data` | long data in a journal, a backlog, a backup and archive files of format 2 |
 //! | 4dee3dd9 | `standby`, `retired` | a standby's directory; the mark and the journal of a retired server |
 //!
@@ -44,6 +44,7 @@ use std::process::Command;
 use history::{FIRST, since};
 use sample::Kind;
 
+use crate::support::ordain;
 use crate::support::releases::{latest, with_latest};
 
 const KINDS: [&Kind; 17] = [
@@ -93,10 +94,12 @@ fn the_latest_release_writes_samples_that_open() {
                 continue;
             }
             let packed = tempfile::NamedTempFile::new().unwrap();
-            kind.write_sample(commit, program, packed.path());
+            // The library that this test is linked with writes votes and records, and needs servers of its own build.
+            let is_by_library = [service::SERVICE.name, service::PARTNERS.name].contains(&kind.name);
+            kind.write_sample(commit, if is_by_library { &ordain } else { program }, packed.path());
             kind.check_sample(commit, packed.path());
             if is_updating {
-                if [service::SERVICE.name, service::PARTNERS.name].contains(&kind.name) {
+                if is_by_library {
                     assert_library_is_of(commit);
                 }
                 fs::create_dir_all(kept.parent().unwrap()).unwrap();
@@ -106,7 +109,6 @@ fn the_latest_release_writes_samples_that_open() {
     });
 }
 
-/// Votes and records are written by the library that this test is linked with, and not by the release's program.
 fn assert_library_is_of(commit: &str) {
     let mut diff = Command::new("git");
     diff.args(["diff", "--quiet", commit, "--", "src"]).current_dir(env!("CARGO_MANIFEST_DIR"));

@@ -1,10 +1,11 @@
-//! A service's votes in the order, and all that its replica has committed: bookmark, records, ids, notes, and its place
-//! in the votes.
+//! A service's votes in the order, and all that its replica has committed: bookmark, records, ids, and its place in
+//! the votes (R-OLD-VOTES).
 use std::collections::BTreeMap;
+use std::thread;
 
 use ordain::{
-    Bookmark, Call, Commit, Connector, CursorId, Difference, Failure, NodeId, OrderNo, Record, ServeError, Service,
-    Span, Store, StoreError, StoredId, Timestamp,
+    Bookmark, Call, Commit, Connector, CursorId, Difference, Failure, Kept, NodeId, OrderNo, Record, ServeError,
+    Service, Span, Store, StoreError, StoredId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ const BANK: NodeId = NodeId::new(1);
 const MIRROR: NodeId = NodeId::new(2);
 const SHARDS: [NodeId; 2] = [BANK, MIRROR];
 const POLL: Span = Span::millis(20);
+
+type Function = fn(&mut Account, &mut Call<'_>) -> Result<Vec<u8>, Failure>;
 
 /// Replica `a` has voted for two deposits and against a third, and the operator has vetoed a fourth.
 pub(super) const SERVICE: Kind = Kind {
@@ -40,7 +43,7 @@ fn write(sample: &mut Sample, release: Program<'_>) {
     let mut replica = open(sample, "a", Account::default());
     for (number, amount) in [(1, 5), (2, 200), (3, 7)] {
         client.send(tx_id(number), &[BANK], &[amount]).unwrap();
-        // The reason is so long that a part of it needs a message of its own.
+        // Up to 0.1.5, a part of so long a reason needed a message of its own.
         let cautious = |account: &mut Account, call: &mut Call<'_>| match call.data {
             [200] => Err("too much; ".repeat(90).into()),
             _ => deposit(account, call),
@@ -59,10 +62,10 @@ fn check(sample: &mut Sample) {
     sample.start(&ordain);
     let stored = Account::deserialize(sample.kept("account")).unwrap();
 
-    // Only the release's votes can tell this replica that its results are wrong.
+    // Only the release's votes can tell this replica that its function is wrong.
     let mut wrong = open(sample, "wrong", Account::default());
-    let stopped = wait_for("the replica to stop", || wrong.poll(POLL, |_, _| Ok(b"wrong".to_vec())).err());
-    assert!(matches!(stopped, ServeError::Differs { how: Difference::OtherResults, .. }), "{stopped}");
+    let stopped = wait_for("the replica to stop", || wrong.poll(POLL, |_, _| Err("wrong".into())).err());
+    assert!(matches!(stopped, ServeError::Differs { how: Difference::Raised(_), .. }), "{stopped}");
     drop(wrong);
 
     // Its function would accept all four deposits.
@@ -104,8 +107,7 @@ fn write_partners(sample: &mut Sample, release: Program<'_>) {
     for (number, amount) in [(1, 5), (2, 200), (3, 7)] {
         client.send(tx_id(number), &SHARDS, &[amount]).unwrap();
     }
-    let replicas = open_pair(sample, "a", Default::default()).map(|replica| replica.trust_through(OrderNo::new(1)));
-    let accounts = serve_pair_through(replicas, 3);
+    let accounts = serve_pair_through(open_pair(sample, "a", Default::default()), 3);
     sample.keep("accounts", serde_json::to_value(accounts).unwrap());
     sample.cluster.kill_all();
 }
@@ -114,51 +116,47 @@ fn check_partners(sample: &mut Sample) {
     sample.start(&ordain);
     let stored = <[Account; 2]>::deserialize(sample.kept("accounts")).unwrap();
 
-    // New replicas compare their results, verdicts and declines with the release's votes.
+    // New replicas take the verdicts and the decline from the release's votes.
     let late = serve_pair_through(open_pair(sample, "late", Default::default()), 3);
     for (late, stored) in late.iter().zip(&stored) {
         assert_eq!((late.balance, &late.ids), (12, &stored.ids));
-        for paid in [1, 3] {
-            assert_eq!(late.records[&paid], stored.records[&paid]);
+        // The texts differ, since the releases have stored verdicts, and not always who has declined.
+        for order in 1..=3 {
+            let [now, then] = [late, stored].map(|account| account.records[&order].parse::<Record>().unwrap());
+            assert_eq!(now.result(), then.result());
+            assert_eq!(then.result().is_err_and(|reason| reason.ends_with("too much")), order == 2, "{then}");
         }
-        // Since 0.1.5, the record of a decline also names the shard that has declined.
-        let [now, then] = [late, stored].map(|account| account.records[&2].parse::<Record>().unwrap());
-        assert!(then.result().is_err_and(|reason| reason.ends_with("too much")), "{then}");
-        assert_eq!(now.result(), then.result());
     }
 
     connect(&sample.cluster, "alice").send(tx_id(4), &SHARDS, &[1]).unwrap();
     let resumed = serve_pair_through(open_pair(sample, "a", stored), 4);
-    for account in &resumed {
-        assert_eq!(account.balance, 13);
-        assert!(account.notes.starts_with("n1 1 "), "`trust_through` is forgotten: {}", account.notes);
-    }
-
-    // This store is as the release has left it, so only the release's notes name the missing partner.
-    let stored = Account::deserialize(&sample.kept("accounts")[0]).unwrap();
-    let mut unfaithful = open(sample, "late", stored).together(&[BANK, NodeId::new(3)], Timestamp::default()).unwrap();
-    let stopped = wait_for("the replica to stop", || unfaithful.poll(POLL, deposit).err());
-    assert!(matches!(&stopped, ServeError::Together(why) if why.contains("is missing [2]")), "{stopped}");
+    assert_eq!(resumed.map(|account| account.balance), [13, 13]);
 }
 
 #[test]
-fn shards_keep_their_partners_and_follow_declines_and_verdicts() {
+fn shards_follow_the_declines_and_verdicts_of_calls_that_they_have_committed_together() {
     PARTNERS.check_kept_samples();
 }
 
 fn open_pair(sample: &Sample, name: &str, [bank, mirror]: [Account; 2]) -> [Service<Account>; 2] {
-    let replicas = [open_shard(sample, BANK, name, bank), open_shard(sample, MIRROR, name, mirror)];
-    replicas.map(|replica| replica.together(&SHARDS, Timestamp::default()).unwrap())
+    [open_shard(sample, BANK, name, bank), open_shard(sample, MIRROR, name, mirror)]
 }
 
 /// Runs a replica of each shard until both have committed so many calls, and returns their stores.
-fn serve_pair_through([mut bank, mut mirror]: [Service<Account>; 2], calls: usize) -> [Account; 2] {
-    wait_until("both shards to commit", || {
-        bank.poll(POLL, deposit_and_tell).unwrap();
-        mirror.poll(POLL, copy_balance).unwrap();
-        bank.store().records.len() == calls && mirror.store().records.len() == calls
-    });
-    [bank.store().clone(), mirror.store().clone()]
+fn serve_pair_through([bank, mirror]: [Service<Account>; 2], calls: usize) -> [Account; 2] {
+    let serve = |mut replica: Service<Account>, function: Function| {
+        wait_until("the shard to commit", || {
+            replica.poll(POLL, function).unwrap();
+            replica.store().records.len() == calls
+        });
+        replica.store().clone()
+    };
+    // A replica keeps its batch open until the other has voted, so each needs a thread.
+    thread::scope(|scope| {
+        let bank = scope.spawn(|| serve(bank, deposit_and_tell));
+        let mirror = serve(mirror, copy_balance);
+        [bank.join().unwrap(), mirror]
+    })
 }
 
 fn deposit_and_tell(account: &mut Account, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
@@ -185,13 +183,7 @@ fn open_shard(sample: &Sample, shard: NodeId, name: &str, account: Account) -> S
 }
 
 /// Runs a replica until its cursor has passed so many calls.
-fn serve_through(
-    sample: &Sample,
-    replica: &mut Service<Account>,
-    name: &str,
-    calls: u64,
-    function: fn(&mut Account, &mut Call<'_>) -> Result<Vec<u8>, Failure>,
-) {
+fn serve_through(sample: &Sample, replica: &mut Service<Account>, name: &str, calls: u64, function: Function) {
     let mut registry = registry_at(&sample.cluster, None);
     wait_until("the replica to acknowledge", || {
         replica.poll(POLL, function).unwrap();
@@ -208,12 +200,11 @@ fn deposit(account: &mut Account, call: &mut Call<'_>) -> Result<Vec<u8>, Failur
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Account {
     balance: u64,
-    before: u64,
+    /// The balance before each call of the open batch.
+    #[serde(skip)]
+    savepoints: Vec<u64>,
     bookmark: String,
     votes: String,
-    /// The samples of 80dc09f have none.
-    #[serde(default)]
-    notes: String,
     /// By order number.
     records: BTreeMap<u64, String>,
     ids: Vec<IdRow>,
@@ -233,19 +224,37 @@ impl Store for Account {
     }
 
     fn savepoint(&mut self) -> Result<(), StoreError> {
-        self.before = self.balance;
+        self.savepoints.push(self.balance);
         Ok(())
     }
 
+    fn check(&mut self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn keep(&mut self) -> Result<Kept, Failure> {
+        Ok(Kept::Shared)
+    }
+
     fn undo(&mut self) -> Result<(), StoreError> {
-        self.balance = self.before;
+        self.balance = self.savepoints.pop().unwrap();
+        Ok(())
+    }
+
+    fn roll_back(&mut self, count: usize) -> Result<usize, StoreError> {
+        self.balance = self.savepoints.get(count).copied().unwrap_or(self.balance);
+        self.savepoints.truncate(count);
+        Ok(count)
+    }
+
+    fn test_write(&mut self) -> Result<(), StoreError> {
         Ok(())
     }
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         self.bookmark = commit.bookmark.to_string();
         self.votes = commit.votes.to_owned();
-        self.notes = commit.notes.to_owned();
+        self.savepoints.clear();
         for (_, record) in commit.records {
             self.records.insert(record.order().get(), record.to_string());
         }
@@ -268,9 +277,5 @@ impl Store for Account {
 
     fn votes(&mut self) -> Result<String, StoreError> {
         Ok(self.votes.clone())
-    }
-
-    fn notes(&mut self) -> Result<String, StoreError> {
-        Ok(self.notes.clone())
     }
 }

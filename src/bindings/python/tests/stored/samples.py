@@ -1,7 +1,7 @@
 """Packs and unpacks the samples in `tests/cases/releases`, and runs their servers and replicas.
 
 A sample is written once for each release, with that release's package and program. Run this for each of
-`deposits_sample.py`, `shards_sample.py` and `sqlite_sample.py`:
+`deposits_sample.py`, `killed_sample.py`, `shards_sample.py` and `sqlite_sample.py`:
 
     ORDAIN=target/releases/COMMIT PYTHONPATH=src/bindings/behaviours "$(src/bindings/python/released COMMIT)" \\
       src/bindings/python/tests/stored/deposits_sample.py COMMIT

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import databases
 import deposits_sample
+import killed_check
+import killed_sample
 import ordain
 import pytest
 import samples
@@ -87,7 +89,6 @@ def test_replicas_go_on_from_the_schema_of_each_release(tmp_path: Path, commit: 
         if deposits_sample.has_votes(commit):
             # Only the stored ids can now reveal a repeat. Tables without ids rely on the server for that.
             samples.forget_calls(client)
-            assert_partner_cannot_leave(cluster, store)
 
         with deposits_sample.replicas(cluster, store, commit):
             for group in deposits_sample.groups(commit):
@@ -97,10 +98,10 @@ def test_replicas_go_on_from_the_schema_of_each_release(tmp_path: Path, commit: 
             deposits_sample.wait_rows(store, commit, ["1|5", "2|7", "3|3", "4|1"])
 
 
-def assert_partner_cannot_leave(cluster: samples.Cluster, store: samples.Databases) -> None:
-    """Only the release's tables say that shard 2 has committed together with another."""
-    with (
-        contextlib.closing(samples.connect(store.url("a2"))) as db,
-        pytest.raises(ordain.InvalidArgumentError, match="partnership is permanent"),
-    ):
-        ordain.serve(*cluster, 2, db, lambda db, call: None, replica="a", keep_results=samples.KEEP_RESULTS)
+@pytest.mark.parametrize("commit", samples.releases_since(FIRST_WITH_WINDOWS))
+@pytest.mark.parametrize("manner", killed_sample.MANNERS)
+def test_killed_replicas_go_on_and_an_old_copy_and_an_empty_store_follow(
+    tmp_path: Path, commit: str, manner: str
+) -> None:
+    samples.unpack(commit, f"killed/{manner}", tmp_path)
+    killed_check.upgrade(tmp_path, manner, seed=1)

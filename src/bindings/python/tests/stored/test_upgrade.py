@@ -1,74 +1,119 @@
-"""The replicas of the latest release are upgraded one at a time, and their shards go on committing together."""
+"""The latest release runs a bank until its replicas are killed, and today's package goes on from there."""
 
 import contextlib
+import json
 import os
+import random
 import subprocess
-import sys
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
-import databases
+import killed_check
+import killed_sample
 import ordain
 import pytest
 import samples
 import shards_sample
 from harness import wait_for
-from shards_sample import SHARDS
+from killed_sample import Replicas
 
-CALLS_PER_STEP = 30
-REPLICA = """
-import functools, sys, ordain, samples, shards_sample
-server, key, shard, name, url, manner = sys.argv[1:]
-function = functools.partial(shards_sample.add_entry, int(shard))
-options = {"replica": name, "together": shards_sample.SHARDS, "speculate": manner == "speculate"}
-ordain.serve(server, key, int(shard), samples.connect(url), function, **options)
+WRITER = """
+import pathlib, sys, killed_sample
+folder, manner, seed = sys.argv[1:]
+killed_sample.run_and_kill(pathlib.Path(folder), manner, int(seed))
 """
 
 
+def released_python() -> str:
+    python = os.environ.get("ORDAIN_TEST_RELEASED_PYTHON")
+    assert python, "set ORDAIN_TEST_RELEASED_PYTHON to what src/bindings/python/released prints"
+    return python
+
+
+@pytest.mark.parametrize("manner", killed_sample.MANNERS)
+@pytest.mark.parametrize("is_rolling", [False, True])
+def test_killed_replicas_of_the_latest_release_go_on_in_any_order(
+    tmp_path: Path, manner: str, is_rolling: bool
+) -> None:
+    python = released_python()
+    program = samples.TESTS.parent / "target/releases" / samples.releases_since("4dee3dd9")[-1]
+    assert program.exists(), "run .ci/releases"
+    seed = random.randrange(1 << 32)
+    print(f"seed {seed}")
+    environment = killed_sample.environment() | {"ORDAIN": str(program)}
+    subprocess.run([python, "-c", WRITER, tmp_path, manner, str(seed)], env=environment, check=True)
+    killed_check.upgrade(tmp_path, manner, seed, python if is_rolling else None)
+
+
 @contextlib.contextmanager
-def running(command: list[str]) -> Iterator[None]:
-    folders = [str(Path(module.__file__).parent) for module in (samples, databases)]
-    with subprocess.Popen(command, env=os.environ | {"PYTHONPATH": os.pathsep.join(folders)}) as process:
-        try:
-            yield
-            assert process.poll() is None, "a replica has stopped"
-        finally:
-            process.kill()
-
-
-@pytest.mark.parametrize("database", [databases.sqlite, databases.postgres])
-@pytest.mark.parametrize("manner", ["wait", "speculate"])
-def test_replicas_of_both_releases_agree_and_know_all_ids(tmp_path, database, manner):
-    released = os.environ.get("ORDAIN_TEST_RELEASED_PYTHON")
-    assert released, "set ORDAIN_TEST_RELEASED_PYTHON to what src/bindings/python/released prints"
-    samples.init(tmp_path)
+def old_bank(folder: Path, names: list[tuple[str, int]], *settings: str) -> Iterator[tuple[ordain.Client, Replicas]]:
+    """Today's server, with replicas of the latest release that commit together."""
+    samples.init(folder)
     with (
-        database() as store,
-        samples.server(tmp_path) as cluster,
-        ordain.Client(*cluster, timeout=120, in_order=True) as client,
-        contextlib.ExitStack() as stack,
+        samples.server(folder, *settings) as cluster,
+        ordain.Client(*cluster, timeout=60) as client,
+        contextlib.closing(Replicas(cluster, folder, "together")) as replicas,
     ):
-        processes = {(name, shard): stack.enter_context(contextlib.ExitStack()) for name in "ab" for shard in SHARDS}
+        for name, shard in names:
+            killed_sample.create(replicas.files, f"{name}{shard}")
+            replicas.start(name, shard, released_python())
+        wait_for("all replicas vote", lambda: len(shards_sample.vote_cursors(folder)) == len(names))
+        yield client, replicas
 
-        def restart(python: str, name: str, shard: int) -> None:
-            processes[name, shard].close()
-            command = [python, "-c", REPLICA, *cluster, str(shard), name, store.url(f"{name}{shard}"), manner]
-            processes[name, shard].enter_context(running(command))
 
-        def call_through(last: int) -> None:
-            # All earlier calls are sent again, and only the replicas can recognize them.
-            samples.forget_calls(client)
-            shards_sample.call_all_numbers(client, range(1, last + 1))
-            for name in "ab":
-                shards_sample.wait_applied(store, name, last)
+def payment(number: int, payer: int, payee: int, amount: int = 0) -> tuple[uuid.UUID, list[int], bytes]:
+    # The payee declines each multiple of 11.
+    data = json.dumps([11 * number + 1, payer, payee, amount]).encode()
+    return uuid.UUID(int=number), list(dict.fromkeys([payer, payee])), data
 
-        for name in "ab":
-            shards_sample.create(store, name)
-        for name, shard in processes:
-            restart(released, name, shard)
-        wait_for("all replicas vote", lambda: len(shards_sample.vote_cursors(tmp_path)) == len(processes))
-        call_through(CALLS_PER_STEP)
 
-        for step, (name, shard) in enumerate(processes, 2):
-            restart(sys.executable, name, shard)
-            call_through(step * CALLS_PER_STEP)
+def count_transfers(replicas: Replicas, name: str, shard: int) -> int:
+    return len(killed_check.transfers(replicas.files, name, shard))
+
+
+def test_calls_that_a_shard_has_declined_without_a_dead_one_fail_there_too(tmp_path: Path) -> None:
+    # That is more than the vetoes which the ledger keeps.
+    declined = range(100, 120)
+    with old_bank(tmp_path, [("a", 1), ("a", 2)]) as (client, replicas):
+        client.call(*payment(1, 1, 2))
+        replicas.kill("a", 2)
+        for number in declined:
+            # No old vote decides this call, so the next one is left to the ledger too.
+            client.send(*payment(100 + number, 2, 2))
+            client.send(*payment(number, 1, 2, amount=1000))
+        client.call(*payment(2, 1, 1))
+
+        replicas.start("a", 1)
+        client.call(*payment(3, 1, 1))
+        replicas.start("a", 2)
+        client.call(*payment(4, 1, 2))
+        wait_for("shard 2 has its own calls", lambda: count_transfers(replicas, "a", 2) == 2 + len(declined))
+
+
+def test_a_replica_whose_old_votes_fill_their_backlog_makes_room(tmp_path: Path) -> None:
+    names = [("b", 1), ("a", 1), ("a", 2)]
+    with old_bank(tmp_path, names, "ledger.backlog=64KiB") as (_, replicas):
+        replicas.kill("b", 1)
+        calls = 0
+        # A call takes less room than its votes, so those are refused first.
+        with ordain.Client(*replicas.cluster, timeout=5) as impatient, pytest.raises(TimeoutError):
+            for calls in range(1, 1000):
+                impatient.call(*payment(calls, 1, 2))
+        replicas.close()
+        assert any(cursor["full"] for cursor in shards_sample.vote_cursors(tmp_path))
+        for name, shard in names:
+            replicas.start(name, shard)
+        wait_for("all calls are applied", lambda: all(count_transfers(replicas, *it) == calls for it in names))
+
+
+def test_a_store_goes_on_after_its_service_has_lost_all_old_votes(tmp_path: Path) -> None:
+    with old_bank(tmp_path, [("a", 1)]) as (client, replicas):
+        client.call(*payment(1, 1, 1))
+        wait_for("the replica has voted", lambda: shards_sample.vote_cursors(tmp_path)[0]["last"] >= 2)
+        replicas.close()
+        samples.run(tmp_path, "participant remove 1 --cursor a --timeout 60s --config ordain.toml")
+        samples.forget_calls(client)
+        replicas.start("a", 1)
+        client.call(*payment(2, 1, 1))
+        assert count_transfers(replicas, "a", 1) == 2
