@@ -1,7 +1,7 @@
 //! Brings a store to the end of what the old votes decide.
 //!
-//! It compares the store's last calls with the votes, since an old replica could commit a call before voting on it. Then
-//! it applies the calls up to the first that stays open. All replicas of a service find the same first open call.
+//! It compares the store's last calls with the votes, since an old replica could commit a call before voting on it.
+//! Then it applies the calls up to the first that stays open. All replicas of a service find the same first open call.
 //! **Invariant**: it applies nothing after that call, because the ledger may decide it differently for a peer. A later
 //! call that the old votes have failed becomes an [`OldVeto`] instead.
 //! **Limits**: it holds one batch of calls and one of messages, and reads a message only when a call needs it.

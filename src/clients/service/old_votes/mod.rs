@@ -1,4 +1,4 @@
-//! Follows the votes of releases 0.1.3 to 0.1.5, in which the replicas themselves worked out the decisions (R-OLD-VOTES).
+//! Follows the votes of releases 0.1.3 to 0.1.5, in which the replicas worked out the decisions (R-OLD-VOTES).
 //!
 //! **This module is frozen.** Stored votes must give the same decisions for ever, and at every shard.
 //! **Terms.** The old votes *end* at the service's first hello, after which the servers refuse them. A *window* has a

@@ -1,7 +1,7 @@
 //! What the old votes decide. The first vote of each service on a call counts, and a later one is *void*.
 //!
 //! **Invariant**: a decision depends only on the messages. A reader that begins at a [`Checkpoint`] gets the same
-//! decisions for the calls after it, if it asks for them in their order. Out of turn, a round may still overrule a veto.
+//! decisions for the calls after it, if it asks for them in their order. Until then, a round may overrule a veto.
 //! **Limits**: it keeps only what concerns the calls that its reader has not passed.
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,9 +5,9 @@
 //!
 //! Numbers have 8 bytes and are little-endian. A text or a list has its length in bytes first. The image has the number
 //! of ranges of observers, and the first and last id of each. Then come the services, in the order of their roles: id,
-//! decided, passed, checksum, skipped, base, told, whether it is owed a decision, the order number of the last veto that
-//! found no room; the voter's name, the pending entries, the outbox, the overruled replica and its peer; the number of
-//! vetoes, and the message of each.
+//! decided, passed, checksum, skipped, base, told, whether it is owed a decision, the order number of the last veto
+//! that found no room; the voter's name, the pending entries, the outbox, the overruled replica and its peer; the
+//! number of vetoes, and the message of each.
 //!
 //! Journals and backups store this, so every later release must read it.
 

@@ -166,7 +166,7 @@ impl Services {
     /// A success is decided for all voters in one step. So a call that one of them has passed has failed there.
     fn voter_that_has_passed(&self, call: Call<'_>) -> Option<usize> {
         mutate!(IgnorePassed in self.mutation => return None);
-        // R-OLD-VOTES: only a veto tells a skipped failure from a separate commit. If one is lost, all count as failures.
+        // R-OLD-VOTES: only a veto tells a skipped failure from a separate commit. If one is lost, all such calls fail.
         let may_lack_veto = call.order <= self.slots[call.owner].lost_veto;
         let mut services = call.participants.iter().filter_map(|id| self.roles.index_of(id));
         services.find(|index| {

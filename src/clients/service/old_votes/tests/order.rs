@@ -181,7 +181,7 @@ impl Order {
         }
     }
 
-    /// Starts a follower, and gives it two transactions at a time. It is killed after `commits` commits of one call each.
+    /// Gives a new follower two transactions at a time. It is killed after `commits` commits of one call each.
     pub(super) fn follow_for(&self, shard: &mut Shard, commits: Option<usize>) -> Result<Option<VotePosition>, Stop> {
         let start = match self.search(shard)? {
             Found::Start(start) => start,
