@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 import sqlite3
 import threading
@@ -10,6 +11,7 @@ import uuid
 import ordain
 import pytest
 from conftest import replica, run_sql
+from harness import wait_for
 
 ONE = b"INSERT INTO seen VALUES (1)"
 COUNT = b"SELECT count(*) FROM seen"
@@ -47,8 +49,13 @@ def test_with_a_vote_timeout_a_dead_shard_fails_only_the_calls_that_name_it(clus
 def test_by_default_a_call_waits_for_a_dead_shard(cluster, connect, client):
     request = uuid.uuid4(), [1, 2], ONE
     with replica(cluster, connect(), run_sql), ordain.Client(*cluster.address, timeout=3) as impatient:
-        with pytest.raises(ordain.OrdainError, match=r"(?s)timed out.* 2\b.*vote_timeout"):
-            impatient.call(*request)
+
+        def timeout_names_the_option():
+            with pytest.raises(ordain.OrdainTimeoutError) as timeout:
+                impatient.call(*request)
+            return re.search(r"no replica of service 2 is listening.*vote_timeout", str(timeout.value))
+
+        wait_for("the replica has found that the other shard is dead", timeout_names_the_option)
         assert connect().execute(COUNT.decode()).fetchone() == (0,)
         with partner(cluster):
             client.call_all(*request)

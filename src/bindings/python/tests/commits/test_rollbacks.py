@@ -3,8 +3,9 @@
 import contextlib
 import itertools
 import sqlite3
-import time
+import threading
 import uuid
+from typing import NamedTuple
 
 import ordain
 import pytest
@@ -51,7 +52,7 @@ def has_run_ahead(runs, successes):
 def speculate(cluster, connect):
     """Checks the steps' answers. Returns whether the shards have speculated."""
 
-    def speculate(steps, db=None, before_run=lambda cursor, call: None, delay=0, **options):
+    def speculate(steps, db=None, before_run=lambda cursor, call: None, **options):
         runs = []
 
         def function(cursor, call):
@@ -64,7 +65,7 @@ def speculate(cluster, connect):
 
         def partner(cursor, call):
             runs.append((2, call.order))
-            time.sleep(delay)
+            before_run(cursor, call)
             if call.data.endswith(NO.encode()):
                 raise ordain.Declined("no")
 
@@ -104,31 +105,61 @@ def test_numbers_have_no_gaps(speculate, connect, odd_step):
     assert speculate(among_draws([odd_step, (DRAW + NO, "declined")]))
 
 
+class Run(NamedTuple):
+    order: int
+    data: str
+    batch: str
+    rows: int
+
+
+class LateDeclines:
+    """Holds each decline of shard 2 back until shard 1 has run that call, and so has to roll it back."""
+
+    def __init__(self):
+        self.has_run = {}
+        self.came_early = set()
+
+    def __call__(self, cursor, call):
+        if not call.data.endswith(NO.encode()):
+            return
+        has_run = self.has_run.setdefault(call.order, threading.Event())
+        if call.participant == 1:
+            has_run.set()
+        # Shard 1 may have ended its vote before this call, and be waiting for shard 2.
+        elif not has_run.wait(0.5):
+            self.came_early.add(call.order)
+
+
 @pytest.mark.parametrize("schema", ["SELECT 1", TREE % "DEFERRED"], ids=["plain", "deferred"])
 def test_a_decline_leaves_the_earlier_calls_of_its_batch_in_place(speculate, connect, schema):
     create_numbered(connect)
     connect(autocommit=True).execute(schema)
+    late = LateDeclines()
     runs = []
 
     def note(cursor, call):
-        # The bookmark changes only with a commit, so it tells the batches apart.
-        query = "SELECT (SELECT bookmark FROM ordain_progress), count(*) FROM numbered"
-        runs.append((call.order, *cursor.execute(query).fetchone()))
+        late(cursor, call)
+        if call.participant == 1:
+            # The bookmark changes only with a commit, so it tells the batches apart.
+            query = "SELECT (SELECT bookmark FROM ordain_progress), count(*) FROM numbered"
+            runs.append(Run(call.order, call.data.decode(), *cursor.execute(query).fetchone()))
 
     odd_steps = [(DRAW + NO, "declined")]
     if "tree" in schema:
         odd_steps += [(CHILD_FIRST, ""), (CHILD_FIRST + NO, "declined"), (CHILD_FIRST, "")]
-    assert speculate(among_draws(odd_steps), before_run=note, delay=0.002)
-    rows_at_start = {}
-    for _, batch, rows in runs:
-        rows_at_start.setdefault(batch, rows)
-    first_reruns = [run for before, run in itertools.pairwise(runs) if run[0] <= before[0]]
-    assert any(rows > rows_at_start[batch] for _, batch, rows in first_reruns)
+    assert speculate(among_draws(odd_steps), before_run=note)
+
+    def is_partial_rollback(before, after):
+        first = next(run for run in runs if run.batch == after.batch)
+        has_kept_a_row = before.data.startswith(DRAW) and before.order not in late.came_early
+        return has_kept_a_row and before.batch == after.batch and first.rows < after.rows <= before.rows
+
+    assert any(itertools.starmap(is_partial_rollback, itertools.pairwise(runs)))
 
 
 def test_numbers_have_no_gaps_in_a_long_batch_whose_savepoints_are_far_apart(speculate, connect):
     create_numbered(connect)
-    assert speculate(among_draws([(DRAW + NO, "declined")], rounds=10, gap=101), delay=0.0005)
+    assert speculate(among_draws([(DRAW + NO, "declined")], rounds=6, gap=101), before_run=LateDeclines())
 
 
 @on_postgres
