@@ -21,6 +21,7 @@ from pathlib import Path
 import ordain
 import pytest
 from conftest import replica
+from harness import wait_for
 
 PAGE = Path(__file__).parents[4] / "docs/develop/services.md"
 
@@ -259,17 +260,34 @@ def test_a_call_that_hangs_is_named_on_standard_error(cluster, capfd):
         ordain.serve(*cluster.address, 7, db, hang, replica="a")
 
 
-def test_a_replica_behind_a_standby_applies_only_what_that_has_stored(cluster):
-    applied = set()
-    db = sqlite3.connect(":memory:", check_same_thread=False)
-    with contextlib.closing(db), ordain.Client(*cluster.address, timeout=60) as client:
-        stored = client.send(uuid.uuid4(), [1], b"stored").order
+@pytest.mark.parametrize("connect", ["sqlite"], indirect=True)
+def test_a_replica_behind_a_standby_applies_only_what_that_has_stored(cluster, connect):
+    other = connect(autocommit=True)
+    runs = set()
+
+    def function(db, call):
+        runs.add(call.data)
+        return count(db, call)
+
+    def applied():
+        return other.execute("SELECT count(*) FROM seen").fetchone()[0]
+
+    def store_through(order):
+        cluster.run("participant", "ack", "all", str(order), "--cursor", "site-b")
+
+    def has_applied_after_storing_all():
+        store_through(client.send(uuid.uuid4(), [9], b"").order)
+        return applied() == 1
+
+    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), function, behind="site-b"):
+        client.send(uuid.uuid4(), [1], b"stored")
+        time.sleep(0.5)
+        assert not runs
+        cluster.run("participant", "add", "all", "--cursor", "site-b", "--after", "0")
+        wait_for("the standby has the call and its decision", has_applied_after_storing_all)
+
+        store_through(client.send(uuid.uuid4(), [1], b"undecided").order)
         client.send(uuid.uuid4(), [1], b"missing")
-        with replica(cluster, db, lambda _, call: applied.add(call.data), behind="site-b") as served:
-            time.sleep(0.5)
-            assert not applied
-            cluster.run("participant", "add", "all", "--cursor", "site-b", "--after", str(stored))
-            while not applied and not served.done():
-                time.sleep(0.01)
-            time.sleep(0.2)
-            assert applied == {b"stored"}
+        wait_for("the replica runs the call that the standby has", lambda: b"undecided" in runs)
+        time.sleep(0.2)
+        assert (runs, applied()) == ({b"stored", b"undecided"}, 1)
