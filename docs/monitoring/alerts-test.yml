@@ -290,6 +290,22 @@ tests:
                 Read the replicas' logs, and repair the faulty one. If its data differs, rebuild it from a peer.
       - {eval_time: 8m, alertname: OrdainReplicaFault}
 
+  - name: a replica is overruled
+    interval: 1m
+    input_series:
+      - series: 'ordain_backlog_transactions{job="ordain",participant="7",cursor="stopped.b",overruled_by="a"}'
+        values: "0x3"
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: OrdainReplicaFault
+        exp_alerts:
+          - exp_labels: {severity: critical, cause: stopped, job: ordain, participant: "7", replica: b, overruled_by: a}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainreplicafault
+              summary: Replica a of participant 7 has overruled replica b.
+              description: >-
+                Read the replicas' logs, and repair the faulty one. If its data differs, rebuild it from a peer.
+
   - name: one service stands still for a moment, and another for minutes while a server restarts
     interval: 5s
     input_series:

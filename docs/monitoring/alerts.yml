@@ -325,7 +325,7 @@ groups:
         expr: |
           # The cursor stopped.NAME marks a replica that has stopped, or that a peer's decline has overruled lately.
           label_replace(
-            group by (job, cluster, namespace, participant, replica) (
+            group by (job, cluster, namespace, participant, replica, overruled_by) (
               label_replace(
                 ordain_backlog_transactions{participant!="all", cursor=~"stopped[.].*"},
                 "replica", "$1", "cursor", "stopped[.](.*)"
@@ -339,7 +339,10 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            {{ if eq $labels.cause "stopped" -}}
+            {{ if $labels.overruled_by -}}
+            Replica {{ $labels.overruled_by }} of participant {{ $labels.participant }} has overruled replica
+            {{ $labels.replica }}.
+            {{- else if eq $labels.cause "stopped" -}}
             Replica {{ $labels.replica }} of participant {{ $labels.participant }} has stopped or was overruled.
             {{- else if eq $labels.cause "outcomes_differ" -}}
             Replicas of a participant gave different outcomes.

@@ -611,7 +611,8 @@ settings! {
         /// on it cannot send anything.
         allowed: Allowed = "all", Local, Kind::Allowed;
         /// The maximum size of a transaction's payload. A reader in C stops at a payload of more than 1024 bytes, unless
-        /// it has set `ORDAIN_LONG_DATA`.
+        /// it has set `ORDAIN_LONG_DATA`. The votes of services, and the decisions on them, may be longer than this
+        /// limit.
         data_max: usize = "1KiB", Local, bytes(DATA_MAX..=LONG_DATA_MAX);
     }
     /// Who may act for which participants.

@@ -13,7 +13,7 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use serde::{Serialize, Serializer};
 
-use super::cells::real;
+use super::cells::{Gauge, real};
 use super::metrics::{FULLEST, NAME_WORDS, Order};
 use super::warnings::is_near;
 
@@ -43,6 +43,13 @@ pub struct Lag {
     pub age_s: Option<f64>,
     /// Whether archives keep what the backlog cannot. `bytes` and the quota then tell only of memory.
     pub archived: bool,
+    /// For a cursor `stopped.NAME`, the peer whose decline has overruled that replica, if that is the reason.
+    #[serde(serialize_with = "optional_name", skip_serializing_if = "Option::is_none")]
+    pub overruled_by: Option<CursorId>,
+}
+
+fn optional_name<S: Serializer>(cursor: &Option<CursorId>, to: S) -> Result<S::Ok, S::Error> {
+    cursor.as_ref().map(CursorId::name).serialize(to)
 }
 
 fn name<S: Serializer>(cursor: &CursorId, to: S) -> Result<S::Ok, S::Error> {
@@ -157,7 +164,13 @@ impl Ranking {
 }
 
 /// Publishes how many participants are registered, and the fullest of these cursors, which come by id.
-pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
+/// `overruler_of` finds the peer that has overruled the replica which a cursor reports.
+pub fn publish(
+    states: impl Iterator<Item = BacklogState>,
+    overruler_of: impl Fn(CursorId) -> Option<CursorId>,
+    now: Timestamp,
+    to: &Order,
+) {
     let mut ranking = Ranking::default();
     // The current participant's slowest cursor so far. It is ranked once a slower one, or the next participant, comes.
     let mut slowest = None::<BacklogState>;
@@ -191,6 +204,10 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
     to.registered_participants.set(participants);
     to.backlog_quotas_bytes.set(quotas);
     publish_fullest(&fullest, now, to);
+    for (row, state) in fullest.iter().enumerate() {
+        let peer = state.and_then(|state| overruler_of(state.cursor));
+        publish_name(peer.unwrap_or_default(), &to.backlog_overruled_by[row * NAME_WORDS..]);
+    }
 }
 
 /// Whether a cursor has an older unacknowledged transaction than the oldest cursor so far.
@@ -220,9 +237,13 @@ fn publish_fullest(fullest: &[Option<BacklogState>; FULLEST], now: Timestamp, to
         }
         to.backlog_archived[row].set(state.is_some_and(|state| state.is_archived).into());
         let cursor = state.map(|state| state.cursor).unwrap_or_default();
-        for (gauge, word) in to.backlog_cursor[row * NAME_WORDS..].iter().zip(cursor.padded().as_chunks().0) {
-            gauge.set(u64::from_le_bytes(*word));
-        }
+        publish_name(cursor, &to.backlog_cursor[row * NAME_WORDS..]);
+    }
+}
+
+fn publish_name(cursor: CursorId, gauges: &[Gauge]) {
+    for (gauge, word) in gauges.iter().zip(cursor.padded().as_chunks().0) {
+        gauge.set(u64::from_le_bytes(*word));
     }
 }
 
@@ -244,7 +265,19 @@ impl Lag {
         let full = quota_bytes.saturating_sub(bytes) < ROOM_LEAST;
         let age_s = (transactions > 0).then(|| Duration::from_millis(age_ms).as_secs_f64());
         let participant = cursor.participant().map(NodeId::get);
-        Self { participant, cursor, acked, transactions, bytes, quota_bytes, share, full, age_s, archived: false }
+        Self {
+            participant,
+            cursor,
+            acked,
+            transactions,
+            bytes,
+            quota_bytes,
+            share,
+            full,
+            age_s,
+            archived: false,
+            overruled_by: None,
+        }
     }
 
     /// The fullest backlogs, from a server's gauges by name and element; the fullest comes first.
@@ -252,17 +285,21 @@ impl Lag {
         let mut found: Vec<Self> = Vec::new();
         for row in 0..FULLEST {
             let words = GAUGES.map(|name| gauge(name, row));
-            let name: [_; NAME_WORDS] =
-                std::array::from_fn(|word| gauge("backlog_cursor", row * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
             // `WHOLE_ORDER` does not fit 32 bits, and so becomes `None`.
             let participant = words[0].and_then(|id| u32::try_from(id).ok()).map(NodeId::new);
-            let Some(cursor) = CursorId::from_padded(participant, name.as_flattened()) else { continue };
+            let cursor_in = |gauges| {
+                let name: [_; NAME_WORDS] =
+                    std::array::from_fn(|word| gauge(gauges, row * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
+                CursorId::from_padded(participant, name.as_flattened())
+            };
+            let Some(cursor) = cursor_in("backlog_cursor") else { continue };
+            let overruled_by = cursor_in("backlog_overruled_by").filter(CursorId::is_named);
             let lag = Self::from_words(cursor, words.map(Option::unwrap_or_default));
             // The gauges are not read at one instant, so a participant that moves up may show twice.
             let is_new = found.iter().all(|other| other.cursor != cursor);
             // A digest that was cut off lacks some gauges, and an unused row has no quota.
             if !words.contains(&None) && lag.quota_bytes > 0 && is_new {
-                found.push(Self { archived: gauge("backlog_archived", row) == Some(1), ..lag });
+                found.push(Self { archived: gauge("backlog_archived", row) == Some(1), overruled_by, ..lag });
             }
         }
         found
@@ -356,14 +393,14 @@ mod tests {
         let read = || Lag::read(|name, at| metrics.read().block("order")?.metric(name)?.value(at));
         // Participant 0 holds the least, in the smallest quota.
         let states = [state(0, 9, 16)].into_iter().chain((1..=20).map(|id| state(id, 10 + u64::from(id), 100)));
-        publish(states, NOW, &order);
+        publish(states, |_| None, NOW, &order);
         assert_eq!(
             read().iter().map(|lag| lag.participant.unwrap()).collect::<Vec<_>>(),
             [0, 20, 19, 18, 17, 16, 15, 14]
         );
         assert_eq!((read()[0].transactions, read()[0].age_s, read()[0].share), (9, Some(1.5), 0.5625));
         assert_eq!((order.registered_participants.get(), order.backlog_quotas_bytes.get()), (21, 2_016 << 10));
-        publish([state(4, 0, 16)].into_iter(), NOW, &order);
+        publish([state(4, 0, 16)].into_iter(), |_| None, NOW, &order);
         assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(Some(4), None)]);
     }
 

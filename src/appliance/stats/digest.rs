@@ -206,6 +206,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "standstill_listens"),
     ("house", "peer_left"),
     ("order", "peer_unverified"),
+    ("order", "backlog_overruled_by"),
 ];
 
 /// Packs the metrics of a running server.

@@ -230,7 +230,8 @@ fn add_journals(snapshot: &Snapshot, page: &mut Page) {
 fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
     for lag in Lag::read(|name, at| snapshot.block("order")?.metric(name)?.value(at)) {
         let cursor = if lag.cursor.is_named() { format!(",cursor=\"{}\"", lag.cursor.name()) } else { String::new() };
-        let label = format!(",participant=\"{}\"{cursor}", lag.sequence());
+        let peer = lag.overruled_by.map(|peer| format!(",overruled_by=\"{}\"", peer.name())).unwrap_or_default();
+        let label = format!(",participant=\"{}\"{cursor}{peer}", lag.sequence());
         for (name, help, value) in [
             ("transactions", "Transactions that this participant has not acknowledged.", real(lag.transactions)),
             ("bytes", "The size of this participant's backlog.", real(lag.bytes)),

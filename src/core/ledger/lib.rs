@@ -18,8 +18,8 @@
 //!    the data differ, the outcome is `tx_differs`. If only its id is remembered, or may have been forgotten
 //!    (`idempotency`), it is `window_exceeded`. The session remembers each of these outcomes.
 //! 5. Participants: their roles must allow the transaction (`services`), which is remembered. Each registered one
-//!    must have room in its backlog, and all new ones must fit the table and the
-//!    principal's share (`quota`). Else `participants_full`, remembered; for a backlog, with the cause `backlogged`.
+//!    must have room in its backlog, and all new ones must fit the table and the principal's share (`quota`). Else
+//!    `participants_full`, remembered; for a backlog, with the cause `backlogged`.
 //!    That is also the outcome if the transaction exceeds half of a backlog's quota.
 //!    A backlog that is about to get room gives `overloaded`, which is not remembered.
 //! 6. The entry gets the next order number, and the next sequence number of each participant. Its data is retained,

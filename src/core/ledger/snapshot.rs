@@ -154,7 +154,7 @@ impl Ledger {
         let stride = data_rows + RECORD_ROWS + ids_per_record;
         let required = Some(self.required()).filter(|features| *features != Features::NOTHING);
         let (services, role_rows) = self.services.keep().unzip();
-        // The head is followed by one row each for the required features, roles, data and the count of ids, if in force.
+        // The head is followed by a row each for required features, roles, data and the count of ids, if in force.
         let in_force = [required.is_some(), services.is_some(), data.is_some(), ids_without_records.is_some()];
         let head_rows = 1 + in_force.into_iter().map(u64::from).sum::<u64>();
         let long_records = self.records.long_records();

@@ -2,11 +2,13 @@
 //!
 //! **Not here**: the exchange with the servers ([`Registry`]).
 
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use ordain_client::{CursorOptions, FailCallError, Registry, RegistryError, SendError, ServeError, SubscriptionError};
 use ordain_os::clock;
+use ordain_server::config::acl;
 use ordain_server::config::units::{self, Measure};
 use ordain_stats::backlogs::{Lag, size};
 use ordain_types::{NodeId, ParticipantSeq, Span, updated};
@@ -24,13 +26,14 @@ const EXAMPLES: &str = "Examples:
   ordain participant add 7 --config d/ordain.toml
   ordain participant list --config d/ordain.toml
   ordain participant ack 7 340 --config d/ordain.toml
+  ordain participant observe 100..199 --config d/ordain.toml
   ordain participant remove 7 --config d/ordain.toml
 
 The servers keep every transaction that names a registered participant until the participant acknowledges it. This \
 backlog is kept in memory, and spills over into the archives on disk. Once the archives are full, or the backlog has \
 reached its quota, transactions that name that participant are refused as `backlogged`. Other transactions are not \
-affected. To run `ack`, your key needs the `act.allowed` permission. To run `add` or `remove`, it needs \
-`admin.allowed`. Grant them with `ordain keygen --act` and `--admin`.
+affected. To run `ack`, your key needs the `act.allowed` permission. To run `add`, `observe` or `remove`, it \
+needs `admin.allowed`. Grant them with `ordain keygen --act` and `--admin`.
 
 Exit status: 0 success, or nothing to change; 1 the servers refused, or the participant is not registered; 2 usage \
 error; 69 timed out (the change may have taken effect, and is safe to repeat); 77 permission denied.";
@@ -99,6 +102,20 @@ one of the service's replicas.
   full          whether the next transaction may be refused
   age_s         the age of the oldest transaction, by this host's clock, or null
   archived      whether the archives keep what does not fit in the backlog";
+
+const OBSERVE: &str = "Examples:
+  ordain participant observe 7 --config d/ordain.toml
+  ordain participant observe 100..199 --config d/ordain.toml
+
+A call to a service succeeds only if every service that it names votes for it. So the servers must know which \
+participants vote, and they refuse a transaction that names a service together with a participant that has no role. A \
+participant becomes a service when its first replica starts. If a participant only listens, as an audit log does, use \
+this command to declare it an observer. An observer receives every transaction that names it, including the calls that \
+fail, and no call waits for it.
+
+You cannot undo this command: an observer can never become a service, and its id never expires. Any services in the \
+range stay services. The command does not register the participant; to do that, run `ordain participant add`. Your key \
+needs the `admin.allowed` permission for all of the ids. The command is safe to repeat.";
 
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
@@ -174,6 +191,15 @@ enum Command {
         #[command(flatten)]
         at: At,
     },
+    /// Declare that participants only listen, so that calls to services can name them without waiting for them
+    #[command(after_help = OBSERVE)]
+    Observe {
+        /// The participant's id, or an inclusive range of ids such as 100..199
+        #[arg(value_name = "ID|FIRST..LAST", value_parser = observers)]
+        ids: RangeInclusive<u32>,
+        #[command(flatten)]
+        at: At,
+    },
     /// Unregister a participant or remove a cursor, so that the servers stop keeping transactions for it
     #[command(after_help = REMOVE)]
     Remove {
@@ -226,6 +252,14 @@ fn sequence(text: &str) -> Result<CursorId, String> {
     }
     let id = number(text, 0..=u32::MAX)?;
     Ok(CursorId::unnamed(Some(NodeId::new(id))))
+}
+
+fn observers(text: &str) -> Result<RangeInclusive<u32>, String> {
+    let ids = acl::range(text)?;
+    if ids == (0..=u32::MAX) {
+        return Err("no new service could ever start if all ids were observers; specify a smaller range".to_owned());
+    }
+    Ok(ids)
 }
 
 fn drop_after(text: &str) -> Result<Span, String> {
@@ -285,6 +319,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         Command::List { json: true, at, .. } => list(&at.registry()?.cursors_with_votes()?, Form::Json)?,
         Command::List { votes: true, at, .. } => list_and_explain(at, Form::Cursors)?,
         Command::List { at, .. } => list_and_explain(at, Form::Replicas)?,
+        Command::Observe { ids, at } => observe(ids, at)?,
         Command::Remove { which, at } => {
             let id = which.get()?;
             let mut registry = at.registry()?;
@@ -317,6 +352,31 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
         out::text(String::from_utf8_lossy(&line))?;
     }
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
+    Ok(())
+}
+
+fn observe(ids: &RangeInclusive<u32>, at: &At) -> Result<(), Error> {
+    let (first, last) = (NodeId::new(*ids.start()), NodeId::new(*ids.end()));
+    let (cluster, config) = at.target.connector()?;
+    // A role is for good, so it must not go to an instance that the operator does not expect.
+    let reader = at.expected.reader(&cluster, config.as_ref(), None, at.timeout)?;
+    let declared = cluster.with_instance(reader.instance()).declare_observers(first..=last, at.timeout);
+    declared.map_err(|error| match error {
+        SendError::OtherRole(_) => Error::no(format!(
+            "participant {first} is a service, so it cannot become an observer. Give the listener another id"
+        )),
+        SendError::Forbidden => Error::permission(
+            "this key is not allowed to declare these observers. The key needs `admin.allowed` for all of their ids. \
+             Use the cluster key, or grant the permission with `ordain keygen --admin`",
+        ),
+        SendError::Order(error) => error.into(),
+        _ => Error::no(error),
+    })?;
+    if first == last {
+        out::line(format_args!("participant {first} is an observer"))?;
+    } else {
+        out::line(format_args!("participants {first} to {last} are observers, except for any that are services"))?;
+    }
     Ok(())
 }
 

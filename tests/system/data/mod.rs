@@ -10,6 +10,7 @@ mod load;
 mod long_clients;
 mod order_command;
 mod outcomes;
+mod roles;
 mod send;
 mod subscriptions;
 mod write_allowed;

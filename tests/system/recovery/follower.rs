@@ -21,7 +21,7 @@ use crate::support::{Cluster, NO_ARCHIVE, ordain, signal, wait_for, wait_until};
 const BACKLOG: &str = "ledger.backlog=8MiB";
 const FOLLOW: &str = "ordain backup standby --follow site-b --timeout 60s";
 
-struct Follower {
+pub(super) struct Follower {
     process: Process,
     log: PathBuf,
 }
@@ -53,7 +53,7 @@ impl Follower {
     }
 
     #[track_caller]
-    fn wait_acked(&mut self, cluster: &Cluster, number: u64) {
+    pub(super) fn wait_acked(&mut self, cluster: &Cluster, number: u64) {
         wait_until("the standby to catch up", || {
             assert!(self.process.ended().is_none(), "the follower has ended: {}", self.said());
             cursor(cluster).is_some_and(|cursor| cursor.acked.get() >= number)
@@ -68,7 +68,7 @@ impl Follower {
     }
 
     #[track_caller]
-    fn stop(self) {
+    pub(super) fn stop(self) {
         signal("-TERM", [self.process.pid()]);
         self.expect_exit(0, "");
     }
@@ -79,7 +79,7 @@ fn cursor(cluster: &Cluster) -> Option<BacklogState> {
     registry_at(cluster, None).cursors().unwrap().into_iter().find(|state| state.cursor == own)
 }
 
-fn ready(cluster: &Cluster, flags: &str) -> Follower {
+pub(super) fn ready(cluster: &Cluster, flags: &str) -> Follower {
     let mut follower = Follower::start(cluster, &format!("--timeout 60s {flags}"));
     follower.wait_log("the standby is ready");
     follower

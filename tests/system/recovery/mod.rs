@@ -1,5 +1,6 @@
 //! Backups, restores and resizes, by the commands of `docs/operate/recovery.md`.
 
+mod decisions;
 mod follower;
 mod histories;
 mod lost_site;

@@ -18,6 +18,7 @@ pub(crate) mod releases;
 pub(crate) mod replica;
 pub(crate) mod service_manager;
 pub(crate) mod survival;
+pub(crate) mod voting;
 
 use std::ffi::OsStr;
 

@@ -250,7 +250,7 @@ impl Published {
                 metrics.backlog_offer_bytes[server.index()].set(backlog);
             }
         }
-        backlogs::publish(ledger.backlogs(), clock.max(ledger.time()), metrics);
+        backlogs::publish(ledger.backlogs(), |report| ledger.overruler_of(report), clock.max(ledger.time()), metrics);
     }
 
     #[inline(never)]

@@ -363,6 +363,8 @@ with_counters! {
         standstill_s: Gauge of STANDSTILLS, "";
         /// 1 for each listed service that has a replica listening at this server.
         standstill_listens: Gauge of STANDSTILLS, "";
+        /// For each listed cursor that reports an overruled replica, the name of the peer that declined, in four words.
+        backlog_overruled_by: Gauge of NAMES, "";
         /// This server's journal: 0: off; 1: synced; 2: being rewritten; 3: its disk is stalled; 4: it has failed.
         journal_state: Gauge, "";
         /// Journal bytes that have not been synced yet.

@@ -6,6 +6,7 @@
 //! | `timeouts` | how long to wait for one server on a slow path |
 //! | `range_read` | many queries in flight, with selective repeat |
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
+//! | `observers` | declares the participants that only listen |
 //! | `votes` | adds a replica's cursor to its service's vote sequence |
 //! | [`pages`] | joins pages into records |
 //! | `read`, `with_data` | [`Reader::read`]: the same, with the transactions' data |
@@ -29,6 +30,7 @@ mod by_time;
 pub(crate) mod error;
 mod instances;
 pub(super) mod link;
+mod observers;
 pub mod pages;
 mod range_read;
 mod read;

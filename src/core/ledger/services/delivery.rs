@@ -6,6 +6,7 @@
 
 use ordain_types::{Cause, NodeId, OrderNo, Participants, Principal, Refusal, TxId, mutate};
 use ordain_wire::Features;
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use ordain_wire::data::voting::{self, LEDGER, Message, Standing};
 use ordain_wire::frame::EntryView as Entry;
@@ -62,10 +63,19 @@ impl Ledger {
     }
 
     /// The replica of a service that was overruled last and has not started since, and the peer that has overruled it.
-    #[must_use]
-    pub fn overruled(&self, service: NodeId) -> Option<(&str, &str)> {
+    fn overruled(&self, service: NodeId) -> Option<(&str, &str)> {
         let slot = &self.services.slots[self.services.roles.index_of(service)?];
         (!slot.overruled.is_empty()).then_some((&slot.overruled, &slot.overruled_by))
+    }
+
+    /// If this cursor reports the replica that was overruled last, the cursor of the peer that has overruled it.
+    #[must_use]
+    pub fn overruler_of(&self, report: CursorId) -> Option<CursorId> {
+        let service = report.participant()?;
+        let (replica, peer) = self.overruled(service)?;
+        // Names come from clients, so one that no cursor can have is not shown.
+        let cursor = |name| CursorId::new(Some(service), name).ok().filter(CursorId::is_named);
+        cursor(peer).filter(|_| cursor(replica).map(votes::stopped_cursor) == Some(report))
     }
 
     /// The bytes that a transaction allocates if it gives a role (R-MEMORY).

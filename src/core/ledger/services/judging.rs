@@ -156,7 +156,7 @@ impl Services {
         self.parties(call).filter_map(|party| if let Party::Voter(index) = party { Some(index) } else { None })
     }
 
-    /// A service's head, if that is about this very call. So a stranger can neither decide a call nor read its verdicts.
+    /// A service's head, if that is about this very call. So no outsider can decide a call or read its verdicts.
     fn head_for(&self, index: usize, call: Call<'_>) -> Option<Entry<'_>> {
         let head = self.slots[index].head().filter(|head| head.order == call.order)?;
         mutate!(MeetByOrderAlone in self.mutation => return Some(head));

@@ -1,4 +1,4 @@
-//! The ledger decides each call to a service from the votes of its replicas, and tells the services what it has decided.
+//! The ledger decides each call to a service from the votes of its replicas, and tells the services the outcome.
 //!
 //! **Invariant** (R-DERIVED): this state is a function of the numbered transactions alone, which are the messages of
 //! the vote sequences and the ledger's own decisions. So a replay of an archive arrives at the same state, wherever it

@@ -14,6 +14,7 @@ use ordain_wire::transaction::TransactionView;
 use super::durable::{all, among, ask, is_answered};
 use crate::script::{A, B, C, Datagram, Sim};
 
+mod decisions;
 mod long;
 mod small_datagrams;
 mod voters;

@@ -2,5 +2,6 @@
 
 mod bench;
 mod deciding;
+mod hostile;
 mod roles;
 mod telling;

@@ -2,6 +2,7 @@
 
 use ordain_types::{Cause, Mutation, Refusal, RemovedRule, ServerId};
 use ordain_wire::Features;
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes::MAGIC;
 use ordain_wire::data::voting::{FORMAT, Message};
 use ordain_wire::frame::IdShare;
@@ -143,7 +144,12 @@ fn an_overruled_replica_is_remembered_until_it_starts_again() {
     bench.start(&[1]);
     bench.say(1, Message::Overruled { replica: "a", by: "b" });
     bench.say(1, Message::Hello { replica: "b", process: 2 });
-    assert_eq!(bench.ledger.overruled(id(1)), Some(("a", "b")));
+    let cursor = |name| CursorId::new(Some(id(1)), name).unwrap();
+    let overrulers =
+        |bench: &Bench| ["stopped.a", "stopped.b", "a"].map(|name| bench.ledger.overruler_of(cursor(name)));
+    assert_eq!(overrulers(&bench), [Some(cursor("b")), None, None]);
     bench.start(&[1]);
-    assert_eq!(bench.ledger.overruled(id(1)), None);
+    assert_eq!(overrulers(&bench), [None; 3]);
+    bench.say(1, Message::Overruled { replica: "a", by: "no \"name\"" });
+    assert_eq!(overrulers(&bench), [None; 3]);
 }

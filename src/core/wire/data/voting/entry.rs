@@ -18,6 +18,7 @@ const IS_NEWS: u8 = 1 << 3;
 const HAS_VERDICT: u8 = 1 << 4;
 const HAS_READ: u8 = 1 << 5;
 const HAS_STRANGERS: u8 = 1 << 6;
+const RESERVED: u8 = 1 << 7;
 
 /// What a replica says to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,6 +131,9 @@ impl<'a> Item<'a> for Entry<'a> {
     fn read(input: &mut Input<'a>) -> Option<Self> {
         let flags = input.byte()?;
         let has = |bit| flags & bit != 0;
+        if has(RESERVED) || (has(HAS_VERDICT) && flags & KIND != YES) {
+            return None;
+        }
         let order = input.order()?;
         let participants = input.participants()?;
         let calls = if participants.is_empty() { input.short()? } else { 1 };
@@ -137,7 +141,7 @@ impl<'a> Item<'a> for Entry<'a> {
         if has(HAS_READ) {
             read = VerdictsRead { givers: input.word().filter(|givers| *givers != 0)?, hash: input.word()? };
         }
-        let strangers = if has(HAS_STRANGERS) { input.word()? } else { 0 };
+        let strangers = if has(HAS_STRANGERS) { input.word().filter(|strangers| *strangers != 0)? } else { 0 };
         let answer = match flags & KIND {
             YES => {
                 let digest = input.word()?;

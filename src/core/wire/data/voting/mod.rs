@@ -15,6 +15,8 @@
 mod decision;
 mod entry;
 mod fields;
+#[cfg(test)]
+mod tests;
 
 use ordain_types::{NodeId, OrderNo, Participants, Principal};
 

@@ -22,6 +22,7 @@ pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Optio
     let mut found = Vec::new();
     found.extend(full_votes(servers));
     found.extend(stopped_replicas(servers));
+    found.extend(overruled_replicas(servers));
     found.extend(standstills(servers));
     if found.is_empty() {
         return Ok(None);
@@ -46,7 +47,7 @@ fn full_votes(servers: &[Report]) -> Option<String> {
 /// The trouble, if replicas of services have stopped.
 fn stopped_replicas(servers: &[Report]) -> Option<String> {
     let mut stopped = Vec::new();
-    for lag in fullest(servers) {
+    for lag in fullest(servers).filter(|lag| lag.overruled_by.is_none()) {
         if let Some(name) = votes::stopped_replica(&lag.cursor) {
             let id = lag.sequence();
             stopped.push(format!("replica {name} of participant {id} has stopped or disagrees with another replica"));
@@ -60,6 +61,27 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
          same code. If it has stopped, repair it as the log advises, and restart it. If you no longer need the \
          replica, run `ordain participant remove ID --cursor NAME`",
         stopped.join(", and ")
+    ))
+}
+
+/// The trouble, if replicas decline calls that succeed at their peers.
+fn overruled_replicas(servers: &[Report]) -> Option<String> {
+    let words = |lag: Lag| {
+        Some(format!(
+            "replica {} of participant {} has overruled replica {}, by declining a call that succeeded there",
+            lag.overruled_by?.name(),
+            lag.sequence(),
+            votes::stopped_replica(&lag.cursor)?
+        ))
+    };
+    let overruled: Vec<_> = fullest(servers).filter_map(words).collect();
+    if overruled.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "{}. Check that all replicas run the same code, and stop or upgrade the one that is outdated. The overruled \
+         replica's log names the call",
+        overruled.join(", and ")
     ))
 }
 
