@@ -87,6 +87,7 @@ fn assert_enough_data(tally: &Tally) {
     assert!(tally.data_limits >= some && tally.registrations >= some && tally.acks >= some, "{tally:?}");
     assert!(tally.backlogged >= some / 8 && tally.read >= 20 * some && tally.read_past_retention >= some, "{tally:?}");
     assert!(tally.cursors >= some / 4 && tally.cursor_acks >= some / 4 && tally.cursors_dropped > 0, "{tally:?}");
+    assert!(tally.decisions >= some, "{tally:?}");
     let long = tally.with_long_data;
     assert!(long >= some / 3 && tally.entries_with_long_data >= 3 * long, "{tally:?}");
     let some = tally.with_archives;

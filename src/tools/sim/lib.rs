@@ -544,6 +544,8 @@ pub struct Tally {
     pub with_data: u64,
     /// Entries with data that got a number.
     pub entries_with_data: u64,
+    /// Decisions that the ledger has appended after the messages of services.
+    pub decisions: u64,
     /// Schedules whose senders have long data.
     pub with_long_data: u64,
     /// Entries with long data that got a number.
@@ -663,7 +665,7 @@ impl Tally {
             backlogs_waited archive_holes archives_unreadable archives_full archives_short gone_checked
             hosts_replaced hosts_replaced_in_need archive_stalls shared_holes
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention
-            with_long_data entries_with_long_data long_data_cut snapshots_amid_pieces
+            with_long_data entries_with_long_data long_data_cut snapshots_amid_pieces decisions
             different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
             outcomes lost_tickets
             acks_confirmed gaps_reported operator_calls revocations clock_references provisional corrected steps

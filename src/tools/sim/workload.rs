@@ -4,19 +4,24 @@
 //! transaction with other participants or data.
 //! **Not here**: sending them (`world::users`), and whether answers are right (`check`).
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
 use ordain_client::RetryToken;
 use ordain_types::{DATA_MAX, HISTORY_MAX, OrderNo, TxId, WINDOW};
 use ordain_wire::command::Change;
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
+use ordain_wire::data::voting::{List, Message, Vote};
 
 use super::Faults;
 use super::model::{Body, Key};
 
 /// The most requests of a short schedule.
 pub(super) const ASKS_MAX: usize = WINDOW;
+
+/// The participants that may become services. No request names them, and every sender may speak for them.
+const SERVICES: RangeInclusive<u32> = 1_000..=1_002;
 
 /// A request and its progress.
 #[derive(Debug)]
@@ -197,6 +202,21 @@ impl Workload {
                 }
             }
             ask.body.data = data.into();
+        }
+    }
+
+    /// Turns some requests into hellos and empty votes of [`SERVICES`], to which the ledger replies with decisions.
+    pub(super) fn add_messages(&mut self, rng: &mut fastrand::Rng) {
+        for (index, ask) in self.asks.iter_mut().enumerate() {
+            if rng.u32(0..4) > 0 {
+                continue;
+            }
+            let poll = Vote { replica: "a", after: 0, checksum: 0, entries: List::trusted(&[]) };
+            let message = if rng.bool() { Message::Hello { replica: "a", process: 1 } } else { Message::Vote(poll) };
+            let mut data = Vec::new();
+            message.write(&mut data);
+            let participants = vec![votes::FIRST_SEQUENCE.get() + rng.u32(SERVICES)];
+            ask.body = Body { tx: tx(rng, index), participants, data: data.into() };
         }
     }
 

@@ -94,11 +94,14 @@ impl Rights {
         Self { lists, responders, voters }
     }
 
-    /// For the simulator: only these may write, and only `responder` may give outcomes.
+    /// For the simulator: only these may write, and only `responder` may give outcomes. Its senders may speak for the
+    /// services of its workload.
     pub(crate) fn of_writers(writers: Allowed) -> Self {
         let mut lists: [Allowed; Right::ALL.len()] = Default::default();
         lists[Right::Write as usize] = writers;
-        Self::of_lists(lists, Allowed::parse("responder=all").unwrap_or_default())
+        let senders = (0..16).map(|sender| format!(",sender-{sender}=1000..1002"));
+        let responders = "responder=all".to_owned() + &senders.collect::<String>();
+        Self::of_lists(lists, Allowed::parse(&responders).unwrap_or_default())
     }
 
     /// Who has this right.

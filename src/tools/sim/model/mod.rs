@@ -12,9 +12,11 @@ use ordain_protocol::ledger::{Entry, Limits};
 use ordain_types::{Cause, DATA_MAX, Refusal, SERVERS_MAX, SessionId, Timestamp, TxId, WINDOW};
 
 use self::data::Data;
+use self::decisions::Services;
 use super::Tally;
 
 pub(super) mod data;
+mod decisions;
 
 /// Which request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +117,7 @@ pub(super) struct Model {
     /// How many entries it has seen.
     pub(crate) delivered: u64,
     pub(super) data: Data,
+    services: Services,
     /// By server: the leading pieces of its newest long request.
     pieces: [Vec<u8>; SERVERS_MAX],
     /// What has happened in the order.
@@ -142,6 +145,7 @@ impl Model {
             time: 0,
             delivered: 0,
             data: Data::default(),
+            services: Services::default(),
             pieces: Default::default(),
             tally: Tally::default(),
             sessions: BTreeMap::new(),
@@ -312,11 +316,13 @@ impl Model {
         }
     }
 
-    /// Forgets the participants that are not registered, and that no record names which is retained or after `through`.
+    /// Forgets the participants that no record names which is retained or after `through`, unless they are registered
+    /// or carry a service's votes.
     fn forget_participants(&mut self, through: u64) {
         let through = through.min(self.retained_from() - 1);
         self.known.retain(|id, _| {
-            self.sequences[id].last() > Some(&through) || self.data.registered.contains_key(&Some(*id))
+            let is_needed = self.data.registered.contains_key(&Some(*id)) || self.services.sequences.contains(id);
+            self.sequences[id].last() > Some(&through) || is_needed
         });
         self.introduced.retain(|id, _| self.known.contains_key(id));
     }
@@ -454,7 +460,9 @@ impl Model {
         if self.exceeds_participant_quota(principal, body, leaves) {
             return Expected::Refused(Refusal::ParticipantsFull);
         }
-        Expected::Numbered(self.append(ts, principal, body))
+        let order = self.append(ts, principal, body);
+        self.answer_message(body);
+        Expected::Numbered(order)
     }
 
     /// R-ONCE: whether a request may have a place whose record is gone. `earlier_place` is its id's last one.

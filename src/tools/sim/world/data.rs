@@ -89,6 +89,9 @@ impl World {
         self.begin_replicas();
         self.begin_archives();
         self.begin_long_data();
+        if random.u32(0..3) == 0 {
+            self.workload.add_messages(&mut random);
+        }
         for server in 0..self.servers.len() {
             self.reserve_data(server);
         }

@@ -283,6 +283,11 @@ impl World {
                 continue;
             }
             let Some(token) = self.workload.token(tx, || process.host.run(|| client.try_retry_token())) else { break };
+            let ask = &mut self.workload.asks[index];
+            if ask.tries == 0 && ask.body.message().is_some() && !self.checks.model.decides_calls() {
+                // No message is admitted until all servers have been members at once, which may never happen.
+                ask.body.data = Default::default();
+            }
             let ask = &self.workload.asks[index];
             let participants: Vec<_> = ask.body.participants.iter().copied().map(NodeId::new).collect();
             let request = Ask { tx, participants: &participants, depth: ask.depth, user: index as u64 };
