@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use ordain_types::{NodeId, Span, updated};
+use ordain_types::{NodeId, Span};
 use ordain_wire::data::voting::{self, Message};
 
 use crate::connector::Connector;
@@ -25,7 +25,7 @@ impl Connector {
         let (first, last) = ids.into_inner();
         let mut data = Vec::new();
         Message::Observers(first, last).write(&mut data);
-        let mut client = self.connect(updated!(Options::default(), timeout))?;
+        let mut client = self.connect(Options { timeout, ..Options::default() })?;
         let id = client.new_id()?;
         client.send(id, &[voting::sequence_for_observers(first)], &data).map(drop)
     }

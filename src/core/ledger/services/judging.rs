@@ -52,6 +52,7 @@ pub(super) enum Blame {
 
 /// The next step for a service's next call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "deciding must not allocate")]
 pub(super) enum Ruling {
     /// The head is shared by several calls, of which one has a veto.
     DropShared,

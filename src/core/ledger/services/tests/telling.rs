@@ -151,7 +151,8 @@ fn a_restore_that_is_cut_before_any_decision_of_a_vote_still_tells_every_service
 
 #[test]
 fn a_replay_stops_at_a_decision_that_does_not_follow() {
-    let [mut one, mut other] = [Bench::new(), Bench::new()];
+    let mut one = Bench::new();
+    let mut other = Bench::new();
     for (bench, digest) in [(&mut one, 1), (&mut other, 2)] {
         bench.start(&[1]);
         let call = bench.call(&[1]);
