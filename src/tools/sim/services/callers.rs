@@ -141,6 +141,10 @@ impl Caller {
 
     /// Calls until there is an outcome, or until the servers cannot tell what has become of the transaction.
     fn call(&self, client: &mut Client, transfer: &Transfer) -> Exit {
+        if transfer.shards().all(|shard| self.log.borrow().dead_shard == Some(shard)) {
+            // Nobody could answer, and waiting for the timeout would take most of the schedule's steps.
+            return self.send_all(std::slice::from_ref(transfer));
+        }
         self.log.borrow_mut().sent.push((self.principal, transfer.clone()));
         let ask = Ask { tx: transfer.tx, participants: &transfer.participants, depth: 0, user: 0 };
         // An observer gives no result.

@@ -144,7 +144,7 @@ impl World {
         let voted = if self.plan.legacy == Legacy::StoresAndVotes { self.rng.usize(1..8) } else { 0 };
         let count = voted + self.rng.usize(1..8);
         let transfers: Vec<_> = (0..count).map(|index| self.draw_old_transfer(index < voted)).collect();
-        let voted = self.order_old_calls(&transfers, voted)?;
+        let voted = self.order_old_calls(&transfers, |index, _| index < voted)?;
         let mut applied = Vec::new();
         for replica in &self.replicas {
             let all = self.cluster.sequence(replica.shard).count();
@@ -160,11 +160,15 @@ impl World {
         Transfer { kind, amount: self.rng.i8(-5..5), ..deposit(&mut self.rng, &shards) }
     }
 
-    /// Adds the replicas' cursors, orders the calls, and lets all shards vote on the first `voted`. Returns how many
-    /// votes there are.
-    pub(super) fn order_old_calls(&mut self, transfers: &[Transfer], voted: usize) -> Result<usize, Broken> {
+    /// Adds the replicas' cursors, and orders the calls. Then each shard votes on those for whose index it `has_voted`.
+    /// Returns how many votes there are.
+    pub(super) fn order_old_calls(
+        &mut self,
+        transfers: &[Transfer],
+        has_voted: impl Fn(usize, NodeId) -> bool,
+    ) -> Result<usize, Broken> {
         let mut cursors: Vec<_> = self.replicas.iter().map(|replica| replica.cursor).collect();
-        if voted > 0 {
+        if self.plan.shard_ids().into_iter().any(|shard| has_voted(0, shard)) {
             cursors.extend(self.replicas.iter().filter_map(|replica| votes::vote_cursor(replica.cursor)));
         }
         let caller = self.caller("shop");
@@ -180,9 +184,9 @@ impl World {
 
         let outcomes = execute(&self.cluster.order);
         let mut messages = Vec::new();
-        let has_votes = |transfer: &Transfer| transfers[..voted].contains(transfer);
-        for ((order, _), transfer) in calls_in(&self.cluster.order).filter(|(_, transfer)| has_votes(transfer)) {
-            for shard in transfer.shards() {
+        for ((order, _), transfer) in calls_in(&self.cluster.order) {
+            let index = transfers.iter().position(|sent| *sent == transfer).expect("nobody else has sent calls");
+            for shard in transfer.shards().filter(|shard| has_voted(index, *shard)) {
                 let seq = self.cluster.sequence(shard).take_while(|call| call.order <= order).count() as u64;
                 let mut services = transfer.participants.clone();
                 services.sort_by_key(|id| (*id != shard, *id));

@@ -18,7 +18,7 @@ fn leave_behind(
 ) -> Result<(), Broken> {
     world.await_servers()?;
     let transfers: Vec<_> = kinds.iter().map(|kind| transfer(world, *kind, participants)).collect();
-    world.order_old_calls(&transfers, voted)?;
+    world.order_old_calls(&transfers, |index, _| index < voted)?;
     world.apply_old_calls(applied, voted > 0)
 }
 
@@ -67,6 +67,23 @@ fn a_store_that_is_behind_follows_the_votes_of_the_first_format() {
         world.empty_all_databases();
         world.finish()
     });
+}
+
+#[test]
+fn a_call_on_which_only_one_shard_had_voted_when_the_replicas_were_killed_is_not_split() {
+    for kind in [Kind::Sound, Kind::Unwanted] {
+        for voter in [SHARD, OTHER] {
+            assert_passes(calm_plan(2, 1), |world| {
+                world.await_servers()?;
+                let transfers = [Kind::Sound, kind, Kind::Sound].map(|kind| transfer(world, kind, &[SHARD, OTHER]));
+                world.order_old_calls(&transfers, |index, shard| index == 0 || (index == 1 && shard == voter))?;
+                world.apply_old_calls(&[1, 0], true)?;
+                world.finish()?;
+                world.empty_all_databases();
+                world.finish()
+            });
+        }
+    }
 }
 
 #[test]
