@@ -169,6 +169,8 @@ pub enum Fix {
     CheckPeersDecline,
     /// A replica doubts only if its store can write.
     TestWrite,
+    /// It doubts only if its function fails a second time.
+    RunAgainBeforeDoubt,
     /// A replica's second cursor keeps the decisions that it or a peer may need.
     KeepVotes,
     /// A replica stores the last decision on which its commits rest.

@@ -169,7 +169,7 @@ impl Start {
             Ok(Ok(membership)) => {
                 return Ok(match VotePosition::read(&stored)? {
                     Some(position) => {
-                        // Only the basis has been checked. A restore may have given the later numbers to other messages.
+                        // Only the basis has been checked. After a restore, later numbers may be other messages'.
                         let read = position.read.min(self.basis.position().seq);
                         mutate!(ReadFromBasis => let read = position.read);
                         Next::Done(membership, VotePosition { read, basis: self.basis, ..position })

@@ -260,7 +260,9 @@ impl ServiceReplica {
         program: &mut dyn Program,
     ) -> Result<(), Stop> {
         let setting = Setting { keeps_effects: false, ..self.setting(received) };
-        let (Run::Raised(_), _) = self.run_function(0, setting, program)? else {
+        let (second_run, _) = self.run_function(0, setting, program)?;
+        mutate!(RunAgainBeforeDoubt => let second_run = Run::Raised(String::new()));
+        let Run::Raised(_) = second_run else {
             let text = format!(
                 "the service's function failed ({reason}), but a second run of the same call did not fail. The \
                  function must be deterministic, so the fault is probably local. Check this replica's host and database"

@@ -61,11 +61,12 @@ The values of --faults:
          the hosts. Some schedules include restores, and in some a minority of the
          servers never recovers.
   services
-         Replicas of a sharded bank crash, raise exceptions and diverge, while
-         callers make mistakes, servers fail, and an operator aborts calls and
-         restores backups. The results are compared with a serial execution.
-         A run of 1,000 schedules or more also fails if any of these faults
-         occurred too rarely.
+         The replicas of a bank with two to eight shards crash, raise exceptions
+         and diverge, while callers make mistakes and servers fail. An operator
+         upgrades stores, fails calls, restores backups and fails over to a
+         standby. The results are compared with a serial execution. A run of
+         1,000 schedules or more also fails if any of these faults occurred too
+         rarely.
   standby
          A standby site crashes, loses power and is cut off, while servers fail
          and readers come and go. The standby's directory is restored repeatedly.

@@ -134,8 +134,8 @@ impl World {
         Ok(())
     }
 
-    /// Lets the operator fail one of a shard's last calls. Replicas are faster than the operator, so those of some shard
-    /// may be paused meanwhile.
+    /// Lets the operator fail one of a shard's last calls. Replicas are faster than the operator, so those of some
+    /// shard may be paused meanwhile.
     fn veto_a_recent_call(&mut self) -> Result<(), Broken> {
         let paused = pick(&mut self.rng, &self.plan.shard_ids());
         if self.plan.has_crashes {

@@ -94,6 +94,20 @@ fn the_longest_verdicts_pass_through_eight_shards() {
     });
 }
 
+#[test]
+fn a_call_fails_at_all_shards_if_one_reads_more_verdicts_than_fit_a_decision() {
+    assert_passes(calm_plan(8, 1), |world| {
+        start(world)?;
+        let shards = world.plan.shard_ids();
+        let all = transfer(world, Kind::Sound, &shards);
+        order(world, Transfer { verdicts: Verdicts::All, output_len: 8_192, ..all })?;
+        assert!(await_answer(world)?.unwrap_err().contains("bytes of verdicts"));
+        settle_a_call(world, &shards)?;
+        assert!(world.replicas.iter().all(|replica| replica.disk.borrow().rows[0].outcome.is_err()));
+        Ok(())
+    });
+}
+
 fn reads_the_other_shard(_: &mut Connection, call: &mut Call<'_>) -> Returned {
     call.give_verdict(b"mine")?;
     Ok(call.verdict_of(if call.participant == SHARD { OTHER } else { SHARD })?.to_vec())
@@ -131,6 +145,19 @@ fn an_id_that_the_servers_have_forgotten_takes_effect_once() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_forgotten_id_that_comes_again_with_other_shards_fails_at_all_of_them() {
+    assert_passes(Plan { retention: Retention::Few, ..calm_plan(2, 1) }, |world| {
+        start(world)?;
+        let first = send(world, 100, &[SHARD])?.remove(0);
+        order(world, Transfer { participants: vec![OTHER, SHARD], ..first })?;
+        assert!(await_answer(world)?.is_err());
+        world.run_until("both shards", World::have_calls_ended)?;
+        assert!(world.replicas.iter().all(|replica| replica.disk.borrow().rows.last().unwrap().outcome.is_err()));
+        Ok(())
+    });
 }
 
 #[test]

@@ -1,13 +1,16 @@
 //! A replica's own fault fails no call that a healthy peer can answer (R-DOUBT).
+use ordain_client::Call;
 use ordain_types::Fix;
 use ordain_wire::data::voting::Message;
 
 use super::steps::{
-    await_answer, messages, order, order_new, pause, raises, resume, rows, start, start_with, transfer, wait_ms,
+    Returned, await_answer, expect_stop, messages, order, order_new, pause, raises, resume, rows, start, start_with,
+    transfer, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, calm_plan};
 use crate::check::{Broken, hold};
 use crate::services::bank::{Kind, Transfer, Verdicts};
+use crate::services::database::Connection;
 use crate::services::plan::{Plan, Trouble};
 use crate::services::replicas::sound;
 use crate::services::world::World;
@@ -41,6 +44,23 @@ fn a_store_that_cannot_write_fails_no_call() {
         order_new(world, Kind::Sound, &[SHARD])?;
         wait_ms(world, 50)?;
         world.finish()
+    });
+}
+
+fn raises_once(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    let is_first_run = database.host.log.borrow_mut().wronged.insert((SHARD, (call.order, call.ts)));
+    if is_first_run { raises(database, call) } else { sound(database, call) }
+}
+
+#[test]
+fn a_function_that_fails_by_chance_fails_no_call() {
+    assert_needed(calm_plan(1, 1), Fix::RunAgainBeforeDoubt, "goes on", |world| {
+        start_with(world, &[raises_once])?;
+        pause(world, 0);
+        order_new(world, Kind::Sound, &[SHARD])?;
+        expect_stop(world, 0, "a second run")?;
+        resume(world, 0);
+        expect_success(world)
     });
 }
 

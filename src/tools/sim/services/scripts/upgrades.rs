@@ -4,7 +4,7 @@ use ordain_types::{Fix, NodeId, OrderNo};
 use super::steps::{expect_stop, has_warned, resume, rows, settle_a_call, transfer, veto_last_call};
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::Broken;
-use crate::services::bank::Kind;
+use crate::services::bank::{Kind, Transfer, Verdicts};
 use crate::services::coverage::Tried;
 use crate::services::world::World;
 
@@ -84,6 +84,21 @@ fn a_call_on_which_only_one_shard_had_voted_when_the_replicas_were_killed_is_not
             });
         }
     }
+}
+
+#[test]
+fn a_replica_stops_if_it_needs_a_verdict_that_was_given_before_the_upgrade() {
+    assert_passes(calm_plan(2, 1), |world| {
+        world.await_servers()?;
+        let pair = Transfer { verdicts: Verdicts::Chain, ..transfer(world, Kind::Sound, &[SHARD, OTHER]) };
+        world.order_old_calls(&[pair], |_, _| false)?;
+        world.apply_old_calls(&[1, 0], false)?;
+        resume(world, 0);
+        world.replicas[1].stays_stopped = true;
+        expect_stop(world, 1, "verdict")?;
+        assert_eq!(rows(world, 1), 0);
+        Ok(())
+    });
 }
 
 #[test]
