@@ -46,7 +46,8 @@ public final class ServiceTest {
                 default -> {
                 }
             }
-            return call.data().length == 0 ? new byte[64_001] : sql.executeQuery("SELECT count(*) FROM seen").getBytes(1);
+            return call.data().length == 0 ? new byte[64_001]
+                                           : sql.executeQuery("SELECT count(*) FROM seen").getBytes(1);
         }
     }
 
@@ -286,9 +287,9 @@ public final class ServiceTest {
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
-            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "64001"}, {"alone", "not another"},
-                    {"parse", "EOFException"}, {"commit", "must not call commit"}, {"column", "no such column"},
-                    {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
+            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "64001"},
+                    {"alone", "not another"}, {"parse", "EOFException"}, {"commit", "must not call commit"},
+                    {"column", "no such column"}, {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
             for (String[] it : failures) {
                 fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));
             }

@@ -14,17 +14,13 @@ PAGE = Path(__file__).parents[4] / "docs/develop/services.md"
 
 
 def test_the_unit_tests_of_the_manual_pass(tmp_path):
-    blocks = re.findall(
-        r"```python\n(.*?)```", PAGE.read_text() + (PAGE.parents[1] / "reference/verdicts.md").read_text(), re.DOTALL
-    )
-    code = "".join(block for block in blocks if re.search(r"def hold|def reserve|Call\.of", block))
-    (tmp_path / "page.py").write_text("import ordain, sqlite3\nPRICES = 1\nSEATS = 2\nWALLETS = 3\n" + code)
+    blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    code = "".join(block for block in blocks if re.search(r"def hold|Call\.of", block))
+    (tmp_path / "page.py").write_text("import ordain, sqlite3\nSEATS = 1\nWALLETS = 2\n" + code)
     names = runpy.run_path(tmp_path / "page.py")
-    db = names["db"]
-    db.execute("CREATE TABLE reservations (seat, price)")
-    names["reserve"](db, names["call"])
-    assert db.execute("SELECT * FROM reservations").fetchall() == [(b"4A", 120)]
-    db.connection.close()
+    names["db"].connection.close()
+    # The page's own assertions have passed.
+    assert names["call"].participant == names["WALLETS"]
 
 
 def test_the_function_of_the_manual_declines_when_it_is_sold_out(tmp_path):

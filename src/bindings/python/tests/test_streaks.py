@@ -86,7 +86,9 @@ def test_calls_to_several_shards_share_a_savepoint_too(cluster, connect):
     ):
         # A pause of the host ends a streak.
         for _ in range(50):
-            for reply in client.call_many((uuid.uuid4(), [1, 2], b"INSERT INTO seen VALUES (1)") for _ in range(STREAK)):
+            for reply in client.call_many(
+                (uuid.uuid4(), [1, 2], b"INSERT INTO seen VALUES (1)") for _ in range(STREAK)
+            ):
                 reply.result()
             if other.execute(shares).fetchone()[0]:
                 return

@@ -34,8 +34,8 @@ pub(super) enum Undo {
     NeedsRollback,
 }
 
-/// The steps of a transaction are `begin`, then for each run `before_run`, `after_run`, and `keep` or `undo`, then `commit`.
-/// `roll_back` may come between calls. An argument `kept` is the number of calls that the batch has kept so far.
+/// The steps of a transaction are `begin`, the runs of its calls, and `commit`. Each run has `before_run`, `after_run`,
+/// and `keep` or `undo`. `roll_back` may come between runs. `kept` is the number of calls that the batch has kept.
 pub(super) trait Dialect {
     fn layout(&self) -> Layout {
         Layout { key_type: "BIGINT", insert: "INSERT", search: IdSearch::Index }

@@ -23,7 +23,7 @@ enum State {
     Empty,
     /// A query may have opened one.
     Reading,
-    /// It has locked the bookmark for a batch that was rolled back. The next batch usually follows at once, and uses it.
+    /// It has locked the bookmark for a batch that was rolled back. The next one usually follows at once, and uses it.
     Unused,
     /// It has locked the bookmark for a batch.
     Open,

@@ -8,7 +8,7 @@
 //! | `ordain_state` | one: the position among the decisions, and the positions of PostgreSQL's sequences |
 //! | `ordain_keys`, `ordain_key_slices` | in SQLite: [what stands for an index](super::keys) of `ordain_ids` |
 //!
-//! Release 0.1.2 has made only the first two. Some releases have also made `ordain_notes`, which nothing reads any more.
+//! Release 0.1.2 has made only the first two. Some have also made `ordain_notes`, which nothing reads any more.
 use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::Timestamp;
 

@@ -37,7 +37,7 @@ def client(cluster, connect):
 
 def test_with_a_vote_timeout_a_dead_shard_fails_only_the_calls_that_name_it(cluster, connect, client):
     with replica(cluster, connect(), run_sql, vote_timeout=0.5):
-        with pytest.raises(ordain.UnavailableError, match="shard 2 is unavailable.*Nothing was applied"):
+        with pytest.raises(ordain.UnavailableError, match=r"shard 2 is unavailable.*Nothing was applied"):
             client.call(uuid.uuid4(), [1, 2], ONE)
         assert client.call(uuid.uuid4(), [1], COUNT) == b"0"
         with partner(cluster):
