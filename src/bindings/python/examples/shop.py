@@ -60,7 +60,8 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(TABLES[int(shard)])
-        ordain.serve(*CLUSTER, int(shard), db, buy, replica=name)
+        # `together` is optional. It declines any call that names a service outside this shop.
+        ordain.serve(*CLUSTER, int(shard), db, buy, replica=name, together=[SEATS, WALLETS])
     case ["buy"]:
         with ordain.Client(*CLUSTER, timeout=120) as client:
             for customer, seat in map(str.split, sys.stdin):

@@ -41,7 +41,8 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)")
-        ordain.serve(*CLUSTER, int(shard), db, transfer, replica=name)
+        # `together` is optional. It declines any call that names a service outside this bank.
+        ordain.serve(*CLUSTER, int(shard), db, transfer, replica=name, together=[1, 2])
     case ["pay"]:
         with ordain.Client(*CLUSTER, timeout=120) as client:
             for reply in client.call_many(request(client, line) for line in sys.stdin):

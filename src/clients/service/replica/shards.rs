@@ -17,6 +17,9 @@ const PROBE_AFTER: Span = Span::millis(200);
 /// A shard counts as absent after this long without a listener. A restart of a server is over sooner.
 const ABSENT_AFTER: Span = Span::secs(1);
 const WATCHED_MAX: usize = 256;
+/// A wait for other shards is logged after this long, and then again at this interval.
+const LOG_AFTER: Span = Span::secs(10);
+const LOG_EVERY: Span = Span::secs(60);
 
 /// What a probe has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +48,7 @@ pub(super) struct Shards {
     watched: BTreeMap<NodeId, Watched>,
     /// The position of the first undecided call, and since when the service's vote on it has waited.
     head: Option<(u64, LocalTime)>,
+    wait_logged_at: Option<LocalTime>,
 }
 
 impl ServiceReplica {
@@ -86,6 +90,19 @@ impl ServiceReplica {
                 self.shards.watched.insert(shard, watched);
             }
         }
+        self.log_long_wait(index, now.since(since), now);
+    }
+
+    fn log_long_wait(&mut self, index: usize, waited: Span, now: LocalTime) {
+        if waited < LOG_AFTER || self.shards.wait_logged_at.is_some_and(|at| now.since(at) < LOG_EVERY) {
+            return;
+        }
+        let Some(shard) = self.calls.timing_mut(index).awaited else { return };
+        self.shards.wait_logged_at = Some(now);
+        let order = self.calls[index].order;
+        let seconds = waited.get() / Span::secs(1).get();
+        let why = self.why_waiting(order);
+        self.warnings.push(format!("transaction {order} has waited {seconds} s for participant {shard}: {why}"));
     }
 
     /// The shards that are to be probed, again and again, each with a call about which to ask it.

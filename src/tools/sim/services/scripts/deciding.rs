@@ -4,8 +4,8 @@ use ordain_types::Fix;
 use ordain_wire::data::voting::{Answer, Message};
 
 use super::steps::{
-    Returned, await_answer, call, messages, order, order_new, pause, resume, rows, send, settle_a_call, start,
-    start_with, transfer, veto_last_call, wait_ms,
+    Returned, await_answer, call, has_warned, messages, order, order_new, pause, resume, rows, send, settle_a_call,
+    start, start_with, transfer, veto_last_call, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::{Broken, hold};
@@ -166,6 +166,19 @@ fn a_guard_declines_a_call_that_names_a_stranger_but_none_that_names_an_observer
         start(world)?;
         assert!(is_declined(&call(world, Kind::Sound, &[SHARD, OTHER])?));
         assert!(call(world, Kind::Sound, &[SHARD, OBSERVER])?.is_ok());
+        world.finish()
+    });
+}
+
+#[test]
+fn a_replica_logs_which_shard_it_has_long_been_waiting_for() {
+    assert_passes(calm_plan(2, 1), |world| {
+        start(world)?;
+        pause(world, 1);
+        send(world, 1, &[SHARD, OTHER])?;
+        wait_ms(world, 11_000)?;
+        assert!(has_warned(world, 0, &format!("has waited 10 s for participant {OTHER}")));
+        resume(world, 1);
         world.finish()
     });
 }
