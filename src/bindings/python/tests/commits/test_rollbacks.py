@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import sqlite3
 import threading
+import time
 import uuid
 from typing import NamedTuple
 
@@ -38,13 +39,14 @@ def among_draws(odd_steps, rounds=8, gap=12, step=1):
     return [*steps, (DRAW, str(1 + rounds * gap * step))]
 
 
-def has_run_ahead(runs, successes):
-    """Whether a shard has gone on before the other had run a successful call, and so before it could have voted."""
+def has_run_ahead(runs, successes, leaders):
+    """Whether a leader has gone on before the other shard had run a successful call, and so could have voted."""
     first_runs = {}
     furthest = 0
     for shard, order in runs:
         first_runs.setdefault((shard, order), furthest)
-        furthest = max(furthest, order)
+        if shard in leaders:
+            furthest = max(furthest, order)
     return any(first_runs[shard, order] > order for shard in (1, 2) for order in successes)
 
 
@@ -52,7 +54,7 @@ def has_run_ahead(runs, successes):
 def speculate(cluster, connect):
     """Checks the steps' answers. Returns whether the shards have speculated."""
 
-    def speculate(steps, db=None, before_run=lambda cursor, call: None, **options):
+    def speculate(steps, db=None, before_run=lambda cursor, call: None, leaders=(1, 2), **options):
         runs = []
 
         def function(cursor, call):
@@ -85,7 +87,7 @@ def speculate(cluster, connect):
         for reply, (call, answer) in zip(replies, steps, strict=True):
             if answer == "declined":
                 assert reply.error.participant == (2 if call.endswith(NO) else 1)
-        return has_run_ahead(runs, [reply.place.order for reply in replies if not reply.error])
+        return has_run_ahead(runs, [reply.place.order for reply in replies if not reply.error], leaders)
 
     return speculate
 
@@ -306,7 +308,13 @@ def test_a_replica_that_cannot_set_back_a_sequence_says_so_once(speculate, conne
     connect(autocommit=True).execute("CREATE SEQUENCE locked; GRANT ALL ON SCHEMA public TO pg_monitor")
     db = connect()
     db.execute("SET ROLE pg_monitor")
-    assert not speculate([("SELECT 1", "1"), (f"SELECT 1{NO}", "declined")] * 20, db)
+
+    def slow_partner(cursor, call):
+        if call.participant == 2:
+            time.sleep(0.005)
+
+    steps = [("SELECT 1", "1"), (f"SELECT 1{NO}", "declined")] * 20
+    assert not speculate(steps, db, before_run=slow_partner, leaders=[1])
     assert caplog.text.count("sequence `locked` cannot be reset") == 1
 
 
