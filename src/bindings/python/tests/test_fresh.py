@@ -220,7 +220,7 @@ FORGETFUL = ["participants=5", "participants_share=100", "participant_ttl=1s", "
 
 @only_sqlite
 @pytest.mark.parametrize("cluster", [[f"ledger.{it}" for it in FORGETFUL] + ["archive.size=0"]], indirect=True)
-def test_the_database_of_a_forgotten_sequence_does_not_pass_for_the_new_one(cluster, connect, client):
+def test_the_sequence_of_a_service_is_never_forgotten_so_its_old_database_is_not_fresh(cluster, connect, client):
     def send_when_there_is_room(participants):
         deadline = time.monotonic() + 60
         while True:
@@ -230,7 +230,7 @@ def test_the_database_of_a_forgotten_sequence_does_not_pass_for_the_new_one(clus
                 assert refusal.name == "participants_full" and time.monotonic() < deadline
                 time.sleep(0.1)
 
-    # These expire with the service, so that there is room for its return.
+    # These have no role, so they expire, and make room for another participant.
     client.send(uuid.uuid4(), [3, 4], b"x")
     with replica(cluster, connect(), insert):
         client.call(uuid.uuid4(), [1])
@@ -247,10 +247,10 @@ def test_the_database_of_a_forgotten_sequence_does_not_pass_for_the_new_one(clus
                 for outcome in client.send_many((uuid.uuid4(), [2], b"x") for _ in range(100)):
                     outcome.result()
         send_when_there_is_room([5])
-        assert send(client) == 1
+        assert send(client) == 2
         registry.add_cursor(1, "b")
-    with pytest.raises(ordain.HistoryLostError):
-        client.wait_applied(1, connect())
+    with pytest.raises(ordain.OrdainTimeoutError):
+        client.wait_applied(1, connect(), timeout=2)
 
 
 FORKS = """
