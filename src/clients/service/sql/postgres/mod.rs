@@ -2,7 +2,7 @@
 //! ban on an enum's new value. But a commit for each call would halve the rate.
 //!
 //! So calls share a transaction only while their [statements](super::statements), and the schema's code that those
-//! [reach](reach), can leave nothing but rows and [deferred checks](constraints). Any other call ends its batch.
+//! [reach], can leave nothing but rows and [deferred checks](constraints). Any other call ends its batch.
 //! Such a call is also followed by a reset of [the session](session), and uses no prepared statement: it may
 //! have changed what a name means.
 //!
