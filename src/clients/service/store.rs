@@ -90,6 +90,15 @@ pub trait Store {
     /// If they cannot be read.
     fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError>;
 
+    /// Announces a batch, so that the store can do its fixed work ahead, which is then not taken for the time of the
+    /// first call. Any method may follow, since the batch may turn out to need no function.
+    ///
+    /// # Errors
+    /// If the store has failed.
+    fn prepare(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Marks the state before a call, whose function runs next.
     ///
     /// # Errors

@@ -130,7 +130,7 @@ fn failures_are_undone_and_results_outlast_caller_and_replica() {
         assert_eq!(failure(call(2, b"fail")), "no apples");
         assert!(failure(call(3, b"panic")).contains("out of range"));
         assert!(failure(call(4, b"too long")).contains("64001 bytes"));
-        assert_eq!(call(5, b"longest").unwrap(), [7; 64_000]);
+        assert_eq!(call(5, b"longest").unwrap(), vec![7; 64_000]);
         assert_eq!(call(6, b"x").unwrap(), b"3");
     };
     let store = with_replica(&cluster, ONE, Counter::default(), count, || all(&mut client));

@@ -4,3 +4,7 @@ pub use ordain_client::error_codes::{Code, Error, Fact};
 
 /// The result of every call of a binding.
 pub type Result<T> = std::result::Result<T, Error>;
+
+pub(crate) fn store_error(exception: ordain_service::sql::Exception) -> Error {
+    Error::new(Code::Store, exception)
+}

@@ -159,6 +159,10 @@ impl Host for PyHost {
         self.call(|host| host.call_method1(intern!(host.py(), "run_command"), (sql,)).map(drop))
     }
 
+    fn query_once(&mut self, sql: &str) -> Sql<Vec<Row>> {
+        self.call(|host| host.call_method1(intern!(host.py(), "query_once"), (sql,))?.extract())
+    }
+
     fn commit(&mut self) -> Sql<()> {
         self.call(|host| host.call_method0(intern!(host.py(), "commit")).map(drop))
     }

@@ -1,15 +1,82 @@
 //! Reads a service's calls and decisions without a cursor, as the operator's commands do.
-use ordain_types::{LocalTime, NodeId, ParticipantSeq};
+use std::error::Error;
+use std::fmt;
+
+use ordain_os::clock;
+use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
 use ordain_wire::data::voting::{Decision, Standing};
 
 use super::error::ServeError;
-use super::veto::{FailCallError, time_left};
 use crate::connector::Connector;
+use crate::query::registry::RegistryError;
 use crate::subscription::batch::Transaction;
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
 
 const MESSAGES_AT_ONCE: usize = 1_000;
+
+/// Why [`Connector::fail_call`] has not failed a call.
+pub enum FailCallError {
+    /// The service's sequence does not have that number.
+    NoSuchCall,
+    /// The call has succeeded.
+    Succeeded,
+    /// It is decided, but the servers no longer have the decision.
+    Decided,
+    /// Too many other calls of the service are waiting to be failed.
+    TooMany,
+    /// The participant has no replica that votes.
+    NoVotes,
+    /// The servers did not answer in time.
+    Timeout,
+    /// They have refused something.
+    Other(ServeError),
+}
+
+impl fmt::Display for FailCallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoSuchCall => f.write_str(
+                "the service has no call with that number, or the servers no longer store the call; `ordain \
+                 participant list` shows the progress of its replicas",
+            ),
+            Self::Succeeded => f.write_str(
+                "that call has already succeeded, so it can no longer be marked as failed. Copy the store of a replica \
+                 that has applied it to the replicas that are stuck, and restart them",
+            ),
+            Self::Decided => f.write_str("that call was decided long ago, so its outcome can no longer be changed"),
+            Self::TooMany => f.write_str(
+                "too many later calls of this service are already marked as failed; restart its replicas, and try \
+                 again when they have passed those calls",
+            ),
+            Self::NoVotes => f.write_str(
+                "that participant has no replica that votes. Check the participant id. If other services are waiting \
+                 for it, mark the call as failed at one of them, using that service's sequence number for the call",
+            ),
+            Self::Timeout => f.write_str("timed out, so the call may or may not be marked as failed; try again"),
+            Self::Other(ServeError::Cursor(error)) => write!(f, "{error}"),
+            Self::Other(ServeError::Vote(error)) => write!(f, "{error}"),
+            Self::Other(error) => write!(f, "{error}"),
+        }
+    }
+}
+
+impl Error for FailCallError {}
+
+ordain_types::error_from!(FailCallError: Other(ServeError));
+
+ordain_types::debug_as_text!(FailCallError);
+
+impl From<RegistryError> for FailCallError {
+    fn from(error: RegistryError) -> Self {
+        Self::Other(ServeError::of_registry(error))
+    }
+}
+
+pub(super) fn time_left(deadline: LocalTime) -> Result<Span, FailCallError> {
+    let left = deadline.since(clock::monotonic());
+    if left == Span::default() { Err(FailCallError::Timeout) } else { Ok(left) }
+}
 
 /// Subscribes after `after`, or from the oldest transaction that is retained.
 pub(super) fn read_retained(

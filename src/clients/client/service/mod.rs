@@ -32,12 +32,12 @@ use ordain_types::{NodeId, OrderNo, Span};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 
+pub use self::decisions::FailCallError;
 use self::driver::Driver;
 pub use self::error::ServeError;
 pub use self::fresh::{FreshError, FreshReader, FreshStep, FreshWait};
 use self::presence::Presence;
 use self::settings::Settings;
-pub use self::veto::FailCallError;
 use crate::connector::Connector;
 use crate::query::registry::RegistryError;
 use crate::query::votes::NoVotes;

@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
 use ordain_os::poll;
+use ordain_session::shared::batch::Batch;
+use ordain_session::shared::bookmark::{Bookmark, Position};
 use ordain_types::{LocalTime, NodeId, ServerId, Span};
 
-use super::batch::Batch;
 use super::blocking::Subscription;
-use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use crate::cluster::Cluster;
 use crate::io_thread::{IoThread, lock, must_end};

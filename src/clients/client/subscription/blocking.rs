@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use ordain_os::fork::Owner;
 use ordain_os::{clock, poll};
+use ordain_session::shared::batch::Batch;
+use ordain_session::shared::bookmark::{Bookmark, Position};
 use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::client::ToClient;
@@ -14,8 +16,6 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::history::Landmark;
 
 use super::ack::Acks;
-use super::batch::Batch;
-use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::machine::{Config, Machine};
 use super::outgoing::Outgoing;

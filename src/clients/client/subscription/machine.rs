@@ -16,6 +16,8 @@ mod cursor;
 mod pages;
 
 use ordain_session::instance_quorum::InstanceReports;
+use ordain_session::shared::batch::Batch;
+use ordain_session::shared::bookmark::{Bookmark, Position};
 use ordain_session::version;
 use ordain_types::{
     Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, updated,
@@ -32,8 +34,6 @@ use ordain_wire::{BodyWriter, Full, PAYLOAD_MIN};
 
 use super::ack::Acks;
 use super::attachment::{Attachment, Health};
-use super::batch::Batch;
-use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};
 use super::resuming::Resuming;

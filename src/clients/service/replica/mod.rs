@@ -251,9 +251,8 @@ impl ServiceReplica {
         }
         if self.batch.end == 0 {
             self.compare_committed(program.store())?;
-            if !self.begin_batch(now, program.store())? {
-                return Ok(Step::Waiting);
-            }
+            // The first call gets a step of its own. Charged with the store's fixed cost, it would shrink the batches.
+            return Ok(if self.begin_batch(now, program.store())? { Step::Worked } else { Step::Waiting });
         }
         self.extend_to_decision();
         if self.can_run_next() {
@@ -278,6 +277,7 @@ impl ServiceReplica {
         let end = if self.decided_count() > 0 { self.end_among_decided() } else { self.end_of_vote(store)? };
         assert!(!self.batch.is_store_open, "a batch ends with a commit or a rollback");
         self.batch = OpenBatch { end, ..OpenBatch::default() };
+        store.prepare()?;
         Ok(true)
     }
 

@@ -87,6 +87,10 @@ pub trait Host {
     fn run_command(&mut self, sql: &str) -> Sql<()> {
         self.execute(sql).map(drop)
     }
+    /// Only for PostgreSQL: a query for numbers and plain text that will not come again, so it is not worth preparing.
+    fn query_once(&mut self, sql: &str) -> Sql<Vec<Row>> {
+        self.query(sql)
+    }
     /// Commits.
     fn commit(&mut self) -> Sql<()>;
     /// Rolls back.

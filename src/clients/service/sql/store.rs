@@ -23,7 +23,7 @@ enum State {
     Empty,
     /// A query may have opened one.
     Reading,
-    /// It has locked the bookmark for a batch that was rolled back. The next one usually follows at once, and uses it.
+    /// It has locked the bookmark for a batch that has no call, or no longer. The next call usually follows at once.
     Unused,
     /// It has locked the bookmark for a batch.
     Open,
@@ -268,6 +268,12 @@ impl Store for SqlStore<'_> {
 
     fn votes(&mut self) -> Result<String, StoreError> {
         Ok(self.tables.votes.clone())
+    }
+
+    fn prepare(&mut self) -> Result<(), StoreError> {
+        self.begin()?;
+        self.state = State::Unused;
+        Ok(())
     }
 
     /// The savepoint itself is set in [`SqlStore::apply`], which knows the call.

@@ -203,6 +203,11 @@ impl Store for Connection {
         Ok(self.host.disk.borrow().ids.iter().filter(|id| keys.contains(&id.key)).copied().collect())
     }
 
+    fn prepare(&mut self) -> Result<(), StoreError> {
+        self.require_no_batch();
+        self.freeze_if_planned(FreezePoint::Prepare).map(drop)
+    }
+
     fn savepoint(&mut self) -> Result<(), StoreError> {
         self.require(self.savepoint.is_none(), "begins a call before it has kept or undone the last");
         self.require(!self.is_batch_full, "begins a call after the last of a batch");

@@ -70,6 +70,8 @@ pub(super) struct FreshRead {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FreezePoint {
     FindIds,
+    /// The store, before each batch.
+    Prepare,
     Function,
     /// The function, while its batch has an earlier call.
     FunctionAmidBatch,

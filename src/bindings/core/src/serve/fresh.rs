@@ -11,8 +11,7 @@ use ordain::{Connector, FreshReader, NodeId, Span};
 use ordain_client::{FreshStep, FreshWait};
 use ordain_service::sql::{OPEN, Row, columns};
 
-use super::store_error;
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Error, Result, store_error};
 
 /// The longest sleep, so that the language notices signals, and the wait a closed client.
 const SLEEP_MAX: Span = Span::millis(50);

@@ -18,7 +18,7 @@ use ordain_service::{VerdictError, Verdicts};
 use ordain_types::LocalTime;
 
 pub use self::fresh::{FreshReads, ReadersConnection, SqlStep, SqlWait};
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Error, Result, store_error};
 use crate::shared::warnings;
 
 /// How often an idle replica asks whether it goes on.
@@ -89,10 +89,6 @@ pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> R
     // If both have failed, the first error is the cause.
     served?;
     rolled_back.map_err(store_error)
-}
-
-fn store_error(exception: Exception) -> Error {
-    Error::new(Code::Store, exception)
 }
 
 /// For [`Host::warn`]: leaves a warning for the language to log.

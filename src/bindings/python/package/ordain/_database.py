@@ -117,6 +117,9 @@ class Database:
             pass
         return texts_of(self.own.fetchall())
 
+    def query_once(self, sql: str) -> list[list[str]]:
+        return self.query(sql)
+
     def is_lost(self) -> bool:
         """Whether the driver knows that the connection has ended."""
         closed = getattr(self.db, "closed", False)
@@ -239,18 +242,34 @@ class Psycopg(Database):
         self.own.execute(sql, *parameters, prepare=False if ";" in sql else None)
         return int(self.own.rowcount)
 
-    def run_command(self, sql: str) -> None:
-        if not (self.has_waited and self.is_transaction_sound()):
-            # psycopg may have lost track of a prepared statement that has failed. After this rollback it drops all.
-            self.execute(sql)
-            return
-        # A cursor costs more than the round trip, and after a rollback it would drop all prepared statements.
+    def may_skip_cursor(self) -> bool:
+        # After an error, psycopg may have lost track of a prepared statement. A rollback by a cursor makes it drop all.
+        return self.has_waited and self.is_transaction_sound()
+
+    def run_without_cursor(self, sql: str) -> Any:
+        """The last statement's result. A cursor would cost more than the round trip."""
         with self.db.lock:
             self.db.pgconn.send_query(sql.encode())
             results = self.plain_wait(self.psycopg.generators.execute(self.db.pgconn))
         for result in results:
             if result.status == self.psycopg.pq.ExecStatus.FATAL_ERROR:
                 raise self.psycopg.errors.error_from_result(result, encoding=self.db.info.encoding)
+        return results[-1]
+
+    def run_command(self, sql: str) -> None:
+        # After a rollback, a cursor would also drop all prepared statements.
+        if self.may_skip_cursor():
+            self.run_without_cursor(sql)
+        else:
+            self.execute(sql)
+
+    def query_once(self, sql: str) -> list[list[str]]:
+        if not self.may_skip_cursor():
+            return self.query(sql)
+        found = self.run_without_cursor(sql)
+        return [
+            [_text(found.get_value(row, column)) for column in range(found.nfields)] for row in range(found.ntuples)
+        ]
 
     def lend_cursor(self) -> Any:
         # A new cursor would have to look up its adapters again.

@@ -129,6 +129,7 @@ class _Host:
         self.database = database
         self.execute = database.execute
         self.run_command = database.run_command
+        self.query_once = database.query_once
         self.query = database.query
         self.statements = database.statements
         self.allow_prepared = database.allow_prepared

@@ -12,9 +12,9 @@ use ordain_wire::command::BacklogState;
 
 use self::listing::Listing;
 use super::answers::{PROBE_WAIT, RESULT};
+use super::decisions::FailCallError;
 use super::decisions::{last_standing, read_call};
 use super::error::ServeError;
-use super::veto::FailCallError;
 use crate::connector::Connector;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::ticket::Ticket;

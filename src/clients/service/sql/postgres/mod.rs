@@ -543,11 +543,11 @@ impl Dialect for Postgres {
     /// The next batch goes on in this transaction, which saves it two round trips.
     fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
         if query.values.len() == 1 {
-            return host.query(&query.inlined());
+            return host.query_once(&query.inlined());
         }
         // For many ids the planner would read the whole table.
         self.has_planner_setting = true;
-        host.query(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))
+        host.query_once(&format!("SET LOCAL enable_seqscan = off; {}", query.inlined()))
     }
 
     /// The steps that come before this one leave a savepoint.

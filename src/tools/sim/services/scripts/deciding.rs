@@ -230,3 +230,15 @@ fn a_function_that_is_always_slow_makes_progress() {
         });
     }
 }
+
+#[test]
+fn a_store_that_is_slow_to_begin_a_batch_keeps_its_batches_large() {
+    assert_passes(calm_plan(1, 1), |world| {
+        start(world)?;
+        world.log.borrow_mut().freezes_in = Some(FreezePoint::Prepare);
+        send(world, 30, &[SHARD])?;
+        world.run_until("the commits", |world| rows(world, 0) == 30)?;
+        assert!(world.log.borrow().freezes <= 3);
+        world.finish()
+    });
+}
