@@ -171,6 +171,8 @@ pub enum Fix {
     TestWrite,
     /// It doubts only if its function fails a second time.
     RunAgainBeforeDoubt,
+    /// It abandons a call that it has declined only if the verdicts that it has read are from the ledger.
+    AbandonOnDecidedVerdicts,
     /// A replica's second cursor keeps the decisions that it or a peer may need.
     KeepVotes,
     /// A replica stores the last decision on which its commits rest.

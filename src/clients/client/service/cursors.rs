@@ -78,7 +78,12 @@ impl Cursors {
             self.peers.push(Peer { name, acked: state.acked.get(), votes: voter_of(state.cursor).is_some() });
         }
         self.are_votes_piling_up = voter_of(self.own).is_some_and(|state| 2 * state.bytes > state.quota);
-        self.is_reported = cursors.iter().any(|state| state.cursor == votes::stopped_cursor(self.own));
+        let marker = cursors.iter().find(|state| state.cursor == votes::stopped_cursor(self.own));
+        self.is_reported = marker.is_some();
+        // It is only a report, but like any cursor it would keep the calls after it.
+        if let Some(marker) = marker.filter(|marker| marker.acked < marker.last) {
+            self.registry.ack_cursor(marker.cursor, marker.last)?;
+        }
         Ok(())
     }
 

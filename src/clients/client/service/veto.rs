@@ -1,7 +1,9 @@
 //! The operator's no, for a call that kills or hangs every replica.
+use std::collections::BTreeMap;
+
 use ordain_os::clock;
 use ordain_service::{escaped, shortened};
-use ordain_types::{NodeId, ParticipantSeq, Participants, Span};
+use ordain_types::{LocalTime, NodeId, ParticipantSeq, Participants, Span};
 use ordain_wire::data::votes;
 use ordain_wire::data::voting::{Decision, Message, Note};
 
@@ -25,35 +27,61 @@ impl Connector {
         timeout: Span,
     ) -> Result<(), FailCallError> {
         let deadline = clock::monotonic().plus(timeout);
-        let sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
         let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
-        let voters = registry.cursors_of(sequence)?.into_iter().filter(|state| votes::is_vote_cursor(state.cursor));
-        let slowest = voters.map(|state| state.acked).min().ok_or(FailCallError::NoVotes)?;
+        let (sequence, slowest) = find_voters(&mut registry, service)?;
         if seq.get() == 0 || registry.cursors_of(service)?.iter().all(|state| state.last < seq) {
             return Err(FailCallError::NoSuchCall);
         }
         let connector = self.clone().with_instance(registry.instance());
-        let message = read_call(&connector, service, seq, deadline, |call| veto(call, reason))?;
-        let sent_at = send(&connector, &message, sequence, time_left(deadline)?)?;
+        let mut vetoes = read_call(&connector, service, seq, deadline, |call| vetoes(call, reason))?;
+        let own = vetoes.remove(&service).ok_or(FailCallError::NoSuchCall)?;
+        let sent_at = send(&connector, &own, sequence, time_left(deadline)?)?;
+        confirm(&connector, sequence, seq.get(), [sent_at, slowest], deadline)?;
 
-        let call = seq.get();
-        let is_waiting = |decision: &Decision<'_>| { decision.notes }.any(|note| note == Note::Vetoed(call));
-        let reply = |decision: &Decision<'_>| Some((is_waiting(decision), decision.standing.decided));
-        match find_decision(&connector, sequence, sent_at, deadline, reply)? {
-            (true, _) => return Ok(()),
-            (false, decided) if decided < call => return Err(FailCallError::TooMany),
-            (false, _) => {}
+        // The other shards would hear of the failure only after they had run the call, which may hang there too.
+        for (shard, veto) in vetoes {
+            let mut tell = || {
+                let (sequence, _) = find_voters(&mut registry, shard)?;
+                Ok::<_, FailCallError>(send(&connector, &veto, sequence, time_left(deadline)?)?)
+            };
+            // The call has failed in any case. This may be an observer, or a shard for which the key may not act.
+            drop(tell());
         }
-        // The call is decided, by this veto or before. Its decision usually lies after the slowest replica's cursor.
-        for after in [slowest, ParticipantSeq::default()] {
-            let covers = |decision: &Decision<'_>| (decision.standing.decided >= call).then(|| outcome(decision, call));
-            match find_decision(&connector, sequence, after, deadline, covers)? {
-                Err(FailCallError::Decided) => {}
-                outcome => return outcome,
-            }
-        }
-        Err(FailCallError::Decided)
+        Ok(())
     }
+}
+
+/// A service's vote sequence, and how far its slowest replica has read that.
+fn find_voters(registry: &mut Registry, service: NodeId) -> Result<(NodeId, ParticipantSeq), FailCallError> {
+    let sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
+    let voters = registry.cursors_of(sequence)?.into_iter().filter(|state| votes::is_vote_cursor(state.cursor));
+    Ok((sequence, voters.map(|state| state.acked).min().ok_or(FailCallError::NoVotes)?))
+}
+
+/// Succeeds if a call has failed or will, after a veto that has the number `sent_at` in `sequence`.
+fn confirm(
+    connector: &Connector,
+    sequence: NodeId,
+    call: u64,
+    [sent_at, slowest]: [ParticipantSeq; 2],
+    deadline: LocalTime,
+) -> Result<(), FailCallError> {
+    let is_waiting = |decision: &Decision<'_>| { decision.notes }.any(|note| note == Note::Vetoed(call));
+    let reply = |decision: &Decision<'_>| Some((is_waiting(decision), decision.standing.decided));
+    match find_decision(connector, sequence, sent_at, deadline, reply)? {
+        (true, _) => return Ok(()),
+        (false, decided) if decided < call => return Err(FailCallError::TooMany),
+        (false, _) => {}
+    }
+    // The call is decided, by this veto or before. Its decision usually lies after the slowest replica's cursor.
+    for after in [slowest, ParticipantSeq::default()] {
+        let covers = |decision: &Decision<'_>| (decision.standing.decided >= call).then(|| outcome(decision, call));
+        match find_decision(connector, sequence, after, deadline, covers)? {
+            Err(FailCallError::Decided) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(FailCallError::Decided)
 }
 
 /// Whether a call has failed, by a decision that has come at least as far.
@@ -68,15 +96,18 @@ fn outcome(decision: &Decision<'_>, call: u64) -> Result<(), FailCallError> {
     }
 }
 
-/// The message that fails a call.
-fn veto(call: &Transaction<'_>, reason: &str) -> Vec<u8> {
+/// For each participant of a call, the message that fails it there.
+fn vetoes(call: &Transaction<'_>, reason: &str) -> BTreeMap<NodeId, Vec<u8>> {
     let ids: Vec<_> = call.parts().map(|(id, _)| id.get().to_le_bytes()).collect();
     let participants = Participants::new(ids.as_flattened());
     let reason = escaped(reason.to_owned());
-    let mut bytes = Vec::new();
-    Message::Veto { call: call.seq.get(), order: call.order, participants, reason: shortened(&reason) }
-        .write(&mut bytes);
-    bytes
+    let veto_of = |(id, seq): (NodeId, ParticipantSeq)| {
+        let mut bytes = Vec::new();
+        Message::Veto { call: seq.get(), order: call.order, participants, reason: shortened(&reason) }
+            .write(&mut bytes);
+        (id, bytes)
+    };
+    call.parts().map(veto_of).collect()
 }
 
 /// Returns the message's number in `sequence`.

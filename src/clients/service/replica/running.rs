@@ -215,7 +215,7 @@ impl ServiceReplica {
             Run::Succeeded { result, verdict, kept } => yes(call, Ok(result), verdict, read, kept),
             // R-DECLINE: if no other shard has to hear of a decline, it is a result like any other.
             Run::Declined(reason) if call.is_local => yes(call, Err(reason), None, read, None),
-            Run::Declined(reason) if self.names_absent_shard(index) => {
+            Run::Declined(reason) if self.may_abandon_declined(index, read) => {
                 Tried::without_effects(Said::Abandon(reason), read)
             }
             Run::Declined(reason) => Tried::without_effects(Said::No(reason), read),
@@ -225,6 +225,13 @@ impl ServiceReplica {
             Run::Lacks(_) => Tried::without_effects(Said::Missing, read),
             Run::Raised(reason) => return self.on_raised(index, reason, read, now, program),
         }))
+    }
+
+    /// R-UNAVAILABLE: whether a decline need not wait for an absent shard, which could only change the reason. The
+    /// ledger does not check the verdicts behind an abandon, so they must have come from the ledger, not from hints.
+    fn may_abandon_declined(&self, index: usize, read: VerdictsRead) -> bool {
+        mutate!(AbandonOnDecidedVerdicts => return self.names_absent_shard(index));
+        self.names_absent_shard(index) && self.read_now(index, read, Source::Ledger) == read
     }
 
     /// R-DOUBT: an exception counts only on decided state, and with verdicts from the ledger.
@@ -388,7 +395,7 @@ impl ServiceReplica {
             _ if self.why_abandon(index).is_some() => false,
             Said::Yes { .. } => has_same_verdicts,
             Said::No(ref reason) => {
-                let would_abandon = decline::text_of(reason).is_some() && self.names_absent_shard(index);
+                let would_abandon = decline::text_of(reason).is_some() && self.may_abandon_declined(index, tried.read);
                 has_same_verdicts && !would_abandon
             }
             Said::Missing if self.decisions.stale == Some(self.calls[index].order) => false,

@@ -143,7 +143,6 @@ impl ServiceReplica {
         self.shards.watched.iter().map(|(shard, watched)| (*shard, watched)).filter(move |(shard, _)| names(*shard))
     }
 
-    /// Whether a call that is declined here should fail at once. The absent shard could only change the reason.
     pub(super) fn names_absent_shard(&self, index: usize) -> bool {
         self.watched_shards_of(index).any(|(_, watched)| watched.is_absent)
     }
@@ -182,6 +181,7 @@ impl ServiceReplica {
             Some((shard, says)) => format!("service {service} is waiting for the vote of service {shard}: {says}"),
             None => match awaited.first() {
                 Some(shard) => format!("service {service} is waiting for the vote of service {shard}{on_call}"),
+                None if !self.voting.has_joined => format!("a replica of service {service} is starting"),
                 None if self.voting.is_refused() => format!("the servers do not take the votes of service {service}"),
                 None => format!("service {service} is working{on_call}, with {} calls in its queue", self.calls.len()),
             },

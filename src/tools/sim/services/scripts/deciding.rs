@@ -1,11 +1,11 @@
 //! Healthy replicas commit only what is decided, and each id once.
-use ordain_client::Call;
+use ordain_client::{Call, Failure};
 use ordain_types::Fix;
 use ordain_wire::data::voting::{Answer, Message};
 
 use super::steps::{
-    Returned, await_answer, call, has_warned, messages, order, order_new, pause, resume, rows, send, settle_a_call,
-    start, start_with, transfer, veto_last_call, wait_ms,
+    Returned, await_answer, call, has_stopped, has_warned, messages, order, order_new, pause, resume, rows, send,
+    settle_a_call, start, start_with, transfer, veto_last_call, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::{Broken, hold};
@@ -15,7 +15,7 @@ use crate::services::coverage::Tried;
 use crate::services::database::Connection;
 use crate::services::log::FreezePoint;
 use crate::services::plan::{OBSERVER, Plan, Retention, Trouble};
-use crate::services::replicas::{sound, transfer_of};
+use crate::services::replicas::{Function, sound, transfer_of};
 use crate::services::world::World;
 
 #[test]
@@ -214,6 +214,55 @@ fn a_veto_at_one_shard_fails_the_call_at_all() {
         assert!(await_answer(world)?.is_err());
         world.finish()?;
         assert!(!world.log.borrow().coverage.has(Tried::Crash));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_veto_at_one_shard_spares_the_others_the_call() {
+    assert_passes(calm_plan(2, 1), |world| {
+        let never: Function = |_, _| Err(Failure::Store("the vetoed call has run".into()));
+        start_with(world, &[never, never])?;
+        world.replicas[0].process.kill();
+        world.replicas[1].process.kill();
+        order_new(world, Kind::Poison, &[SHARD, OTHER])?;
+        veto_last_call(world, SHARD)?;
+        resume(world, 1);
+        assert!(await_answer(world)?.is_err());
+        assert!(!has_stopped(world, 1));
+        Ok(())
+    });
+}
+
+/// It gives the number of calls in its open batch.
+fn gives_batch_size(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    call.give_verdict(&[u8::try_from(database.batch.len()).unwrap()])?;
+    Ok(Vec::new())
+}
+
+fn declines_unless_zero(_: &mut Connection, call: &mut Call<'_>) -> Returned {
+    if call.verdict_of(SHARD)? == [0] { Ok(Vec::new()) } else { Err(Failure::Declined("a false verdict".to_owned())) }
+}
+
+#[test]
+fn a_decline_that_rests_on_a_hinted_verdict_waits_for_a_dead_shard() {
+    assert_needed(calm_plan(3, 1), Fix::AbandonOnDecidedVerdicts, "abandoned", |world| {
+        let third = world.replicas[2].cursor.participant().unwrap();
+        start_with(world, &[gives_batch_size, declines_unless_zero, sound])?;
+        world.replicas[2].process.kill();
+        pause(world, 0);
+        // Batches end at round numbers, so some of these pairs share one.
+        for _ in 0..3 {
+            send(world, 1, &[SHARD, third])?;
+        }
+        send(world, 8, &[SHARD, OTHER, third])?;
+        resume(world, 0);
+        wait_ms(world, 8_000)?;
+        let abandons = |message: &Message<'_>| match message {
+            Message::Vote(vote) => { vote.entries }.any(|entry| matches!(entry.answer, Answer::Abandon(_))),
+            _ => false,
+        };
+        hold!(messages(world, abandons) == 0, "R-UNAVAILABLE", "a call is abandoned for a verdict that may be false");
         Ok(())
     });
 }

@@ -123,6 +123,12 @@ fn a_replica_that_a_peers_decline_overrules_reports_it_and_goes_on() {
             let marker = world.cluster.ledger().unwrap().backlog(votes::stopped_cursor(world.replicas[1].cursor));
             hold!(reports == 1 && marker.is_some(), "R-DECLINE", "the decline goes unnoticed");
             assert!(rows(world, 1) == 1 && !has_stopped(world, 1) && has_warned(world, 1, "declined it first"));
+
+            wait_ms(world, 1_000)?;
+            assert!(call(world, Kind::Sound, &[OTHER, SHARD])?.is_err());
+            wait_ms(world, 2_000)?;
+            let marker = world.cluster.ledger().unwrap().backlog(votes::stopped_cursor(world.replicas[1].cursor));
+            assert!(marker.is_some_and(|marker| marker.acked == marker.last), "the report holds a backlog");
             Ok(())
         });
     }
