@@ -42,13 +42,15 @@ pub struct Record {
     /// The shard that has declined the call, if that is known.
     #[doc(hidden)]
     pub declined_by: Option<NodeId>,
+    /// What an earlier release has stored. It is only kept, so that a store can write the record again as it was.
+    old_verdict: Option<Box<[u8]>>,
 }
 
 impl Record {
     /// If the outcome is a decline, it is that of the service `by`.
     pub(crate) fn new(ticket: Ticket, result: Result<Vec<u8>, String>, by: NodeId) -> Self {
         let is_declined = result.as_ref().is_err_and(|reason| decline::text_of(reason).is_some());
-        Self { ticket, result, declined_by: is_declined.then_some(by) }
+        Self { ticket, result, declined_by: is_declined.then_some(by), old_verdict: None }
     }
 
     /// The transaction's order number, by which [`Store::find`](crate::Store::find) looks it up.
@@ -80,12 +82,13 @@ impl Record {
             _ => return None,
         };
         let verdict = match words.next() {
-            Some(word) => hex::bytes(word.strip_prefix('+')?)?,
-            None => Vec::new(),
+            Some(word) => Some(hex::bytes(word.strip_prefix('+')?)?),
+            None => None,
         };
-        let named = decliner_in(&verdict);
+        let named = verdict.as_deref().and_then(decliner_in);
         let mut record = Self::new(ticket, result, named.unwrap_or_default());
         if named.is_none() {
+            record.old_verdict = verdict.map(Vec::into_boxed_slice);
             // An earlier release has not always said who declined.
             let only_participant = record.ticket.participants.first().filter(|_| record.ticket.participants.len() == 1);
             record.declined_by = record.declined_by.and(only_participant.copied());
@@ -105,9 +108,10 @@ impl fmt::Display for Record {
             Ok(result) => write!(f, "r1 {} +{}", self.ticket, Hex(result))?,
             Err(reason) => write!(f, "r1 {} !{}", self.ticket, Hex(reason.as_bytes()))?,
         }
-        match self.declined_by {
-            Some(shard) => write!(f, " +{}", Hex(format!("{DECLINED_BY}{shard}").as_bytes())),
-            None => Ok(()),
+        match (&self.old_verdict, self.declined_by) {
+            (Some(verdict), _) => write!(f, " +{}", Hex(&verdict[..])),
+            (None, Some(shard)) => write!(f, " +{}", Hex(format!("{DECLINED_BY}{shard}").as_bytes())),
+            (None, None) => Ok(()),
         }
     }
 }
@@ -143,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_verdict_in_a_record_of_an_earlier_release_is_skipped() {
+    fn the_verdict_in_a_record_of_an_earlier_release_is_no_part_of_its_result() {
         assert_eq!(format!("r1 {TICKET} +00ff +79").parse::<Record>().unwrap().result(), Ok(&b"\0\xff"[..]));
     }
 

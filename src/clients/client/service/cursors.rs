@@ -17,6 +17,8 @@ const LIST_EVERY: Span = Span::secs(1);
 const OVERRULED_FOR: Span = Span::secs(60);
 /// How long a replica that stops tries to report that.
 const REPORT_WAIT: Span = Span::secs(5);
+/// With this quota, a vote sequence has room for any vote and any decision.
+const AMPLE_QUOTA: u64 = 136 << 10;
 
 #[derive(Debug)]
 pub(super) struct Cursors {
@@ -34,6 +36,8 @@ pub(super) struct Cursors {
     overruled_until: LocalTime,
     /// When it may next try to report that it was overruled.
     report_at: LocalTime,
+    /// When it may next try to raise the quota of the votes.
+    raise_at: LocalTime,
 }
 
 /// `None` for a failure that may pass. One that lasts shows in the subscriptions too.
@@ -57,6 +61,7 @@ impl Cursors {
             listed_for: 0,
             overruled_until: LocalTime::default(),
             report_at: LocalTime::default(),
+            raise_at: LocalTime::default(),
         };
         cursors.list()?;
         Ok(cursors)
@@ -98,6 +103,20 @@ impl Cursors {
     pub(super) fn refresh_if_due(&mut self, progress: u64, now: LocalTime) -> Result<(), ServeError> {
         if now >= self.list_at && progress != self.listed_for && self.refresh()? {
             self.listed_for = progress;
+        }
+        Ok(())
+    }
+
+    /// Makes room for long verdicts. The default quota shrinks as a cluster gets more services, of which few need much.
+    pub(super) fn raise_quota_of_votes(&mut self, now: LocalTime) -> Result<(), ServeError> {
+        let Some(cursor) = votes::vote_cursor(self.own).filter(|_| now >= self.raise_at) else { return Ok(()) };
+        let Some(sequence) = cursor.participant() else { return Ok(()) };
+        self.raise_at = now.plus(LIST_EVERY);
+        let voters = or_later(self.registry.cursors_of(sequence))?.unwrap_or_default();
+        // If a slow replica has filled the backlog, the quota is doing its job.
+        let is_too_small = voters.iter().all(|state| state.quota < AMPLE_QUOTA && !state.is_full());
+        if is_too_small && voters.iter().any(|state| state.cursor == cursor) {
+            or_later(self.registry.add_cursor(cursor, CursorOptions::default().with_quota(AMPLE_QUOTA)))?;
         }
         Ok(())
     }

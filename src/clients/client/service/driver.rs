@@ -277,6 +277,9 @@ impl Running {
         if self.replica.take_overruled() {
             self.cursors.note_overruled(now);
         }
+        if self.replica.lacks_room_for_votes() && calls.server().is_some() {
+            self.cursors.raise_quota_of_votes(now)?;
+        }
         // A listing takes a trip through the order, for which no other shard should have to wait.
         if !self.replica.is_batch_open() && calls.server().is_some() {
             let VotePosition { read, compared, .. } = self.replica.position();

@@ -9,8 +9,9 @@ use std::fmt;
 use ordain_os::clock;
 use ordain_session::retry_token::RetryToken;
 use ordain_session::sans_io::{Ask, Handle};
+use ordain_session::shared::decline;
 use ordain_session::shared::outcome_error::OutcomeError;
-use ordain_types::{LocalTime, NodeId, TxId};
+use ordain_types::{LocalTime, NodeId, Span, TxId};
 
 use super::all_results::{AllResults, split_results};
 use super::client::Client;
@@ -21,6 +22,9 @@ use super::send_error::SendError;
 use crate::outcomes::pieces::Answer;
 use crate::outcomes::responder::role;
 use crate::outcomes::sides::Sides;
+
+/// How long a call that has failed waits for the shard that has the reason.
+const REASON_WAIT: Span = Span::secs(1);
 
 /// Why a call returned no result.
 #[non_exhaustive]
@@ -67,6 +71,33 @@ enum AfterResult {
 }
 
 impl Call {
+    /// Takes the end of its question. A shard that only knows of a failure elsewhere leads to a question there.
+    fn on_answer(
+        &mut self,
+        place: &Place,
+        outcome: Result<Vec<u8>, OutcomeError>,
+        sides: &mut Sides,
+        now: LocalTime,
+    ) -> AfterResult {
+        use OutcomeError::{Declined, Failed, Unavailable};
+        match (outcome, self.failure.take()) {
+            (Ok(result), None) => self.on_result(place, result, sides),
+            (Err(Failed(reason)), None)
+                if let Some(shard) = decline::failed_elsewhere_in(&reason)
+                    && let deadline = self.deadline.min(now.plus(REASON_WAIT))
+                    && let Ok(question) = sides.questions.ask(place.ticket(), shard, 0, deadline) =>
+            {
+                self.failure = Some(reason);
+                self.question = Some(question);
+                AfterResult::Await(question)
+            }
+            (Err(error), None) | (Err(error @ (Declined(_) | Failed(_) | Unavailable { .. })), _) => {
+                AfterResult::End(Err(error))
+            }
+            (_, Some(reason)) => AfterResult::End(Err(Failed(reason))),
+        }
+    }
+
     /// Takes one participant's result. A call that waits for all results then asks the next participant, if any.
     fn on_result(&mut self, place: &Place, result: Vec<u8>, sides: &mut Sides) -> AfterResult {
         let Some(results) = &mut self.results else { return AfterResult::End(Ok(result)) };
@@ -175,6 +206,7 @@ impl Client {
             has_data: !data.is_empty(),
             question: None,
             results,
+            failure: None,
         };
         self.results.calls.all.insert(handle, call);
         self.machine.mark_as_call(handle);
@@ -234,9 +266,9 @@ impl Client {
                 continue;
             };
             let call = results.calls.all.get_mut(&ended.sent.handle);
-            let next = match (call, &ended.sent.result, outcome) {
-                (Some(call), Ok(place), Ok(result)) => call.on_result(place, result, sides),
-                (.., outcome) => AfterResult::End(outcome),
+            let next = match (call, &ended.sent.result) {
+                (Some(call), Ok(place)) => call.on_answer(place, outcome, sides, now),
+                _ => AfterResult::End(outcome),
             };
             let outcome = match next {
                 AfterResult::Await(question) => {

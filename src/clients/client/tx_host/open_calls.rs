@@ -28,6 +28,8 @@ pub(super) struct Call {
     pub(super) question: Option<u32>,
     /// Only if it waits for all results.
     pub(super) results: Option<AllResults>,
+    /// It is known to have failed, for this reason, and its question is only for a better one.
+    pub(super) failure: Option<String>,
 }
 
 /// A call's request that has ended. It is kept in a box, since it is large, and is moved several times.

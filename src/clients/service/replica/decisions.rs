@@ -44,10 +44,7 @@ impl From<Failure<'_>> for Failed {
     fn from(Failure { order, service, replica, cause, .. }: Failure<'_>) -> Self {
         let reason = match cause {
             FailureCause::Reason(reason) => reason.to_owned(),
-            FailureCause::Passed { .. } => format!(
-                "service {service} failed this call before this shard reached it, so it has had no effect; service \
-                 {service} has the reason"
-            ),
+            FailureCause::Passed { .. } => decline::failed_elsewhere(service),
             FailureCause::Stranger(stranger) => decline::reason_of(&format!(
                 "the call names service {stranger}, which is not in the `together` list of service {service}"
             )),

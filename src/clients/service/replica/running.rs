@@ -319,7 +319,9 @@ impl ServiceReplica {
     }
 
     fn source_for(&self, index: usize) -> Source {
-        if self.doubts.distrusts_hints(self.position_of(index)) { Source::Ledger } else { Source::LedgerOrHints }
+        // A hinted verdict may come from another shard's false state.
+        let takes_hints = self.options.speculate && !self.doubts.distrusts_hints(self.position_of(index));
+        if takes_hints { Source::LedgerOrHints } else { Source::Ledger }
     }
 
     fn verdict(&self, index: usize, giver: NodeId, source: Source) -> Option<&Received> {

@@ -168,6 +168,9 @@ impl ServiceReplica {
                 "the function of service {service} has failed{on_call}, and its other replicas are awaited"
             );
         }
+        if self.lacks_room_for_votes() {
+            return format!("service {service} is out of space for votes{on_call}; see `ordain participant list`");
+        }
         let awaited = self.awaited_shards();
         let watched = |shard: &NodeId| self.shards.watched.get(shard);
         if let Some(shard) = awaited.iter().find(|shard| watched(shard).is_some_and(|it| it.unattended_since.is_some()))

@@ -21,6 +21,8 @@ const RETRY_AFTER: Span = Span::millis(50);
 /// have found room. Both double while nothing is decided.
 const REPEAT_AFTER: Span = Span::millis(5);
 const REMIND_AFTER: Span = Span::secs(1);
+/// A decision follows its vote at once, unless it has found no room.
+const WITHHELD_AFTER: Span = Span::millis(300);
 const PAUSE_MAX: Span = Span::secs(60);
 
 /// What the other shards have been told of an answer.
@@ -69,6 +71,8 @@ pub(super) struct Voting {
     is_in_flight: bool,
     /// Its last vote has a place, but the decision that follows has yet to be read.
     awaits_decision: bool,
+    /// That decision is overdue.
+    is_decision_withheld: bool,
     refused_at: Option<LocalTime>,
     /// When calls were last decided, or none was waiting.
     moved_at: LocalTime,
@@ -123,6 +127,7 @@ impl Voting {
             sent_at: LocalTime::default(),
             is_in_flight: false,
             awaits_decision: false,
+            is_decision_withheld: false,
             refused_at: None,
             moved_at: LocalTime::default(),
             repeat: Backoff(REPEAT_AFTER),
@@ -196,6 +201,13 @@ impl ServiceReplica {
         self.decisions.has_room()
     }
 
+    /// Whether the vote sequence seems to have no room for its vote, or for the decision.
+    #[must_use]
+    pub const fn lacks_room_for_votes(&self) -> bool {
+        let voting = &self.voting;
+        voting.is_decision_withheld || (voting.is_refused() && voting.entries_bytes_max < ENTRIES_BYTES_MAX)
+    }
+
     /// Whether a peer has overruled it since the last call of this method (R-DECLINE).
     pub fn take_overruled(&mut self) -> bool {
         std::mem::take(&mut self.voting.was_overruled)
@@ -267,6 +279,7 @@ impl ServiceReplica {
         self.review_doubt();
         let voting = &mut self.voting;
         voting.awaits_decision = false;
+        voting.is_decision_withheld = false;
         voting.has_joined = voting.has_said_hello;
         if decision.standing.pending == 0 && !voting.is_in_flight {
             // Whatever is still undecided was dropped, perhaps before its hints had left.
@@ -306,7 +319,8 @@ impl ServiceReplica {
 
     /// The next message for the vote sequence, if one is due. Call it only right after a step.
     pub fn next_message(&mut self, now: LocalTime) -> Result<Option<&[u8]>, Stop> {
-        let voting = &self.voting;
+        let voting = &mut self.voting;
+        voting.is_decision_withheld |= voting.awaits_decision && now.since(voting.sent_at) >= WITHHELD_AFTER;
         if voting.is_in_flight || voting.refused_at.is_some_and(|at| now.since(at) < RETRY_AFTER) {
             return Ok(None);
         }

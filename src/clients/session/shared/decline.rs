@@ -9,6 +9,9 @@ use super::outcome_error::OutcomeError;
 const PREFIX: &str = "ordain.Declined: ";
 /// The shard's id, a colon and a text follow.
 const UNAVAILABLE_PREFIX: &str = "ordain.Unavailable: shard ";
+/// Around the id of the service that has the true reason.
+const ELSEWHERE: (&str, &str) =
+    ("service ", " has failed this call before this shard reached it, so it has had no effect");
 /// The most bytes of a decline's text. The rest is cut off.
 const TEXT_MAX: usize = 1_000;
 
@@ -39,6 +42,18 @@ pub fn unavailable(shard: NodeId, text: &str) -> String {
 pub fn unavailable_in(reason: &str) -> Option<(NodeId, &str)> {
     let (shard, text) = reason.strip_prefix(UNAVAILABLE_PREFIX)?.split_once(": ")?;
     Some((NodeId::new(shard.parse().ok()?), text))
+}
+
+/// The reason at a shard that only knows that `service` has failed the call.
+#[must_use]
+pub fn failed_elsewhere(service: NodeId) -> String {
+    format!("{}{service}{}", ELSEWHERE.0, ELSEWHERE.1)
+}
+
+/// The service in a reason that [`failed_elsewhere`] has made. `None` for any other failure.
+#[must_use]
+pub fn failed_elsewhere_in(reason: &str) -> Option<NodeId> {
+    reason.strip_prefix(ELSEWHERE.0)?.strip_suffix(ELSEWHERE.1)?.parse().ok().map(NodeId::new)
 }
 
 /// The error that a caller gets for a failure with this reason.

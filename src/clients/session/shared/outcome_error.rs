@@ -84,7 +84,8 @@ impl fmt::Display for OutcomeError {
                 "timed out waiting for the result, because participant {id} has no responder (a process that publishes \
                  its results). The transaction is already ordered. Start one of the participant's replicas (see \
                  `ordain participant list`). Then request the result again, or repeat the call with the same id. With \
-                 the option `vote_timeout`, a call's other shards fail it instead of waiting"
+                 the option `vote_timeout`, a call's other shards fail it instead of waiting. If participant {id} \
+                 is an observer, it gives no result: name a service first, and wait only for that one"
             ),
             Self::Forbidden => f.write_str(
                 "this principal may not read the transaction's results. It has no read access to any of the \

@@ -5,6 +5,7 @@ use ordain_types::{NodeId, ParticipantSeq};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
+use ordain_wire::data::voting::VERDICTS_READ_MAX;
 
 #[derive(Debug)]
 pub(super) struct Listing(BTreeMap<CursorId, BacklogState>);
@@ -47,8 +48,12 @@ impl Listing {
         self.cursors_of(service).filter(has_stopped).map(|state| state.cursor.name())
     }
 
-    /// The replicas for which so many votes are kept that the next may be refused.
+    /// The replicas for which so many votes are kept that a long vote or decision may find no room.
     pub(super) fn filling_votes(&self, service: NodeId) -> impl Iterator<Item = &str> {
-        self.replicas(service).filter(|(_, votes)| votes.is_full()).map(|(calls, _)| calls.cursor.name())
+        let is_filling = |votes: &BacklogState| {
+            let room = votes.quota.saturating_sub(votes.bytes);
+            votes.is_full() || room < (VERDICTS_READ_MAX as u64).min(votes.quota / 4)
+        };
+        self.replicas(service).filter(move |(_, votes)| is_filling(votes)).map(|(calls, _)| calls.cursor.name())
     }
 }

@@ -80,7 +80,7 @@ fn overruled_replicas(servers: &[Report]) -> Option<String> {
     }
     Some(format!(
         "{}. Check that all replicas run the same code, and stop or upgrade the one that is outdated. The overruled \
-         replica's log names the call",
+         replica's log names the call, and shows whether that replica has stopped since",
         overruled.join(", and ")
     ))
 }

@@ -161,6 +161,23 @@ fn a_forgotten_id_that_comes_again_with_other_shards_fails_at_all_of_them() {
 }
 
 #[test]
+fn a_caller_gets_the_reason_from_the_shard_that_has_it() {
+    assert_passes(Plan { trouble: Trouble::DeadShard, has_vote_timeout: true, ..calm_plan(2, 1) }, |world| {
+        start(world)?;
+        world.replicas[1].process.kill();
+        let abandoned = transfer(world, Kind::Sound, &[OTHER, SHARD]);
+        order(world, abandoned.clone())?;
+        assert!(await_answer(world)?.unwrap_err().starts_with(UNAVAILABLE));
+        resume(world, 1);
+        world.run_until("the shard to catch up", World::have_calls_ended)?;
+        let caller = world.caller("shop");
+        world.add_program(move || caller.call_at_once(&[abandoned]));
+        assert!(await_answer(world)?.unwrap_err().starts_with(UNAVAILABLE));
+        world.finish()
+    });
+}
+
+#[test]
 fn a_guard_declines_a_call_that_names_a_stranger_but_none_that_names_an_observer() {
     assert_passes(Plan { has_guard: true, has_observer: true, ..calm_plan(2, 1) }, |world| {
         start(world)?;

@@ -125,7 +125,9 @@ fn a_replica_that_a_peers_decline_overrules_reports_it_and_goes_on() {
             assert!(rows(world, 1) == 1 && !has_stopped(world, 1) && has_warned(world, 1, "declined it first"));
 
             wait_ms(world, 1_000)?;
-            assert!(call(world, Kind::Sound, &[OTHER, SHARD])?.is_err());
+            pause(world, 1);
+            assert!(call(world, Kind::Sound, &[SHARD, OTHER])?.is_err());
+            resume(world, 1);
             wait_ms(world, 2_000)?;
             let marker = world.cluster.ledger().unwrap().backlog(votes::stopped_cursor(world.replicas[1].cursor));
             assert!(marker.is_some_and(|marker| marker.acked == marker.last), "the report holds a backlog");
