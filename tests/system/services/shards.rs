@@ -112,13 +112,13 @@ fn a_participant_needs_a_role_beside_a_service_and_an_observer_has_no_say() {
     assert!(matches!(told, Err(SendError::NoRole(THREE))), "{told:?}");
 
     expect(&cluster, "participant observe 3", 0, "observer");
+    let refusal = run(open(&cluster, THREE, "a", &Disk::default()), deposit).stopped();
+    assert!(matches!(refusal, ServeError::Vote(SendError::OtherRole(THREE))), "{refusal}");
     let call = || connect(&cluster, "alice").call(tx_id(2), &[ONE, THREE], b"5");
     assert_eq!(call().unwrap(), b"5");
     pass_retention(&cluster);
     assert_eq!(call().unwrap(), b"5");
     assert_eq!(disk.balance_after(3), 5);
-    let refusal = run(open(&cluster, THREE, "a", &Disk::default()), deposit).stopped();
-    assert!(matches!(refusal, ServeError::Vote(SendError::OtherRole(THREE))), "{refusal}");
 }
 
 #[test]
