@@ -19,8 +19,10 @@ use crate::subscription::bookmark::Bookmark;
 use crate::subscription::error::SubscriptionError;
 use crate::warnings::Warnings;
 
-/// How long one call of the registry may take, and the pause before the next attempt to join.
+/// How long one call of the registry may take. That doubles with each failure, or a slow link would fail them all.
 const REGISTRY_WAIT: Span = Span::secs(1);
+const REGISTRY_WAIT_MAX: Span = Span::secs(8);
+/// The pause before the next attempt to join.
 const JOIN_EVERY: Span = Span::millis(50);
 /// A time that has always passed.
 const AT_ONCE: LocalTime = LocalTime::new(0);
@@ -68,6 +70,7 @@ pub(super) struct Start {
     /// The store's basis, once the servers have accepted it.
     basis: Bookmark,
     begun_at: LocalTime,
+    registry_wait: Span,
     warnings: Warnings,
 }
 
@@ -78,6 +81,7 @@ impl Start {
             instance: Instance::NONE,
             basis: Bookmark::START,
             begun_at: clock::monotonic(),
+            registry_wait: REGISTRY_WAIT,
             warnings: Warnings::default(),
         }
     }
@@ -183,7 +187,10 @@ impl Start {
             // Old servers are worth waiting for, since an upgrade replaces them.
             Ok(Err(why @ NoVotes::OldServers)) => why.to_string(),
             Ok(Err(why)) => return Err(ServeError::Unfit(why.to_string())),
-            Err(error) if may_pass(&error) => error.to_string(),
+            Err(error) if may_pass(&error) => {
+                self.registry_wait = Span::new(2 * self.registry_wait.get()).min(REGISTRY_WAIT_MAX);
+                error.to_string()
+            }
             Err(error) => return Err(ServeError::of_registry(error)),
         };
         let now = clock::monotonic();
@@ -203,7 +210,7 @@ impl Start {
         applied: Bookmark,
         has_voted: bool,
     ) -> Result<Result<Box<Membership>, NoVotes>, RegistryError> {
-        let mut registry = Registry::from(settings.connector_to(self.instance).reader(REGISTRY_WAIT)?);
+        let mut registry = Registry::from(settings.connector_to(self.instance).reader(self.registry_wait)?);
         registry.add_cursor(settings.cursor, CursorOptions::default().with_after(applied.position().seq))?;
         let votes = match registry.join_votes(settings.cursor)? {
             Joined::Yes(cursor) => cursor,

@@ -22,6 +22,8 @@ use crate::standby;
 pub(super) const WRONG: char = '!';
 /// The reasons that faulty replicas give.
 pub(super) const RAISED: &str = "no such table";
+/// What a function raises while its disk is full.
+const CANNOT_WRITE: &str = "cannot write";
 pub(super) const DECLINED_BY_MISTAKE: &str = "ordain.Declined: by mistake";
 /// By a replica's clock.
 const VOTE_TIMEOUT: Span = Span::secs(2);
@@ -159,7 +161,7 @@ impl Program {
         }
         database.is_full |= self.plan.trouble == Trouble::Outage && !log.is_healed;
         if database.is_full {
-            return Err("cannot write".into());
+            return Err(CANNOT_WRITE.into());
         }
         // Only some calls meet the fault, so that others succeed in between.
         let meets_fault = call.tx.bytes()[0].is_multiple_of(4);
@@ -327,6 +329,12 @@ impl World {
             ServeError::NameInUse(_) if trouble == Trouble::Namesake && replica.shard.get() == 1 => {
                 replica.cursor = CursorId::new(Some(replica.shard), "b").expect("the name is valid");
                 Tried::StopForName
+            }
+            // A peer has voted for the call before its own disk was full.
+            ServeError::Differs { how: Difference::Raised(reason), .. }
+                if trouble == Trouble::Outage && reason == CANNOT_WRITE =>
+            {
+                Tried::StopForStore
             }
             ServeError::Store(cause)
                 if trouble == Trouble::Outage && cause.to_string().contains("the disk is full") =>
