@@ -158,10 +158,15 @@ impl Upgrade {
             if self.votes.position().seq >= self.cursor.last {
                 self.sender.say_hello();
             }
-            follower.add_messages(&take(&mut self.votes, self.instance).map_err(|error| match error {
-                SubscriptionError::Gone { .. } => ServeError::VotesGone,
-                error => error.into(),
-            })?);
+            match take(&mut self.votes, self.instance) {
+                Ok(messages) => follower.add_messages(&messages),
+                // No cursor has kept the messages from which it has begun. A new search tells whether it needs them.
+                Err(SubscriptionError::Gone { .. }) => {
+                    *self = Self::open(settings, self.instance, &self.cursor, program.store())?;
+                    return Ok(None);
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
         if follower.wants_calls() {
             follower.add_calls(take(calls, self.instance)?);
