@@ -155,6 +155,11 @@ impl Driver {
         let State::Starting(start) = &mut self.state else { return Ok(Step::Worked) };
         match start.turn(&self.settings, &mut self.calls, program)? {
             Starting::Waiting => Ok(Step::Waiting),
+            Starting::Again => {
+                self.resubscribe(program.store().bookmark()?)?;
+                self.state = State::Starting(Start::new());
+                Ok(Step::Worked)
+            }
             Starting::Committed(count) => {
                 self.resubscribe(program.store().bookmark()?)?;
                 Ok(Step::Committed(count))

@@ -52,6 +52,8 @@ pub(super) struct Membership {
 /// What a turn of the start has come to.
 pub(super) enum Starting {
     Waiting,
+    /// The history has changed under the subscription. Only a new one tells whether that affects the store.
+    Again,
     /// It has applied so many calls that an earlier release has decided.
     Committed(usize),
     Done(Box<Membership>, VotePosition),
@@ -67,6 +69,8 @@ enum Next {
 pub(super) struct Start {
     step: Step,
     instance: Instance,
+    /// Once the servers have accepted the bookmark, the subscription may have read beyond it.
+    was_accepted: bool,
     /// The store's basis, once the servers have accepted it.
     basis: Bookmark,
     begun_at: LocalTime,
@@ -79,6 +83,7 @@ impl Start {
         Self {
             step: Step::CheckBookmark,
             instance: Instance::NONE,
+            was_accepted: false,
             basis: Bookmark::START,
             begun_at: clock::monotonic(),
             registry_wait: REGISTRY_WAIT,
@@ -93,7 +98,13 @@ impl Start {
         calls: &mut Subscription,
         program: &mut dyn Program,
     ) -> Result<Starting, ServeError> {
-        let is_accepted = calls.is_accepted()?;
+        let is_accepted = match calls.is_accepted().map_err(ServeError::from) {
+            Err(error) if error.is_loss() && (self.was_accepted || fits_any_history(settings, program.store())?) => {
+                return Ok(Starting::Again);
+            }
+            answer => answer?,
+        };
+        self.was_accepted |= is_accepted;
         if calls.position().instance != self.instance {
             self.instance = calls.position().instance;
             self.step = Step::CheckBookmark;
@@ -224,6 +235,11 @@ impl Start {
         let cursors = Cursors::open(registry, settings)?;
         Ok(Ok(Box::new(Membership { instance: self.instance, cursors, votes })))
     }
+}
+
+/// Whether the store is empty, and its program has asked for no particular instance.
+fn fits_any_history(settings: &Settings, store: &mut dyn Store) -> Result<bool, ServeError> {
+    Ok(settings.connector.instance == Instance::NONE && store.bookmark()? == Bookmark::START)
 }
 
 fn go_on_upgrading(
