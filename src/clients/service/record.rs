@@ -2,7 +2,7 @@
 //!
 //! **Format.** A record's text is `r1 TICKET RESULT [VERDICT]`. A result is `+` and its bytes in hexadecimal, and a
 //! failure or decline is `!` and those of its reason. A decline has [`DECLINED_BY`] and the id of the shard in place of
-//! a verdict. Only earlier releases have stored real verdicts, which nothing reads any more.
+//! a verdict. Only the calls that earlier releases have decided are stored with real verdicts.
 use std::fmt;
 use std::str::FromStr;
 
@@ -42,8 +42,8 @@ pub struct Record {
     /// The shard that has declined the call, if that is known.
     #[doc(hidden)]
     pub declined_by: Option<NodeId>,
-    /// What an earlier release has stored. It is only kept, so that a store can write the record again as it was.
-    old_verdict: Option<Box<[u8]>>,
+    /// The verdict on a call that an earlier release has decided. The digest in its vote covers that.
+    pub(crate) old_verdict: Option<Box<[u8]>>,
 }
 
 impl Record {
@@ -140,7 +140,8 @@ mod tests {
             assert_eq!(record.to_string(), format!("r1 {TICKET} {rest}"));
         }
         let declined = Record::new(TICKET.parse().unwrap(), Err(decline::reason_of("no")), NodeId::new(8));
-        assert_eq!(declined.to_string().parse::<Record>().unwrap().declined_by, Some(NodeId::new(8)));
+        assert_eq!(declined.declined_by, Some(NodeId::new(8)));
+        assert_eq!(declined.to_string().parse::<Record>().unwrap(), declined);
         for rest in ["", "+0", "+0g", "é", "!ff", "+ !", "+ + +"] {
             assert!(format!("r1 {TICKET} {rest}").parse::<Record>().is_err(), "{rest}");
         }
@@ -148,7 +149,10 @@ mod tests {
 
     #[test]
     fn the_verdict_in_a_record_of_an_earlier_release_is_no_part_of_its_result() {
-        assert_eq!(format!("r1 {TICKET} +00ff +79").parse::<Record>().unwrap().result(), Ok(&b"\0\xff"[..]));
+        let text = format!("r1 {TICKET} +00ff +79");
+        let record: Record = text.parse().unwrap();
+        assert_eq!((record.result(), record.old_verdict.as_deref()), (Ok(&b"\0\xff"[..]), Some(&b"y"[..])));
+        assert_eq!(record.to_string(), text);
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub enum Difference {
     AppliedFailedCall,
     /// Its result or verdict is not the one that was decided.
     OtherResults,
-    /// Its function asks for a verdict that the function of the deciding replica did not need.
+    /// Its function does not ask for the same verdicts as the function of the deciding replica.
     OtherVerdicts,
     /// Like [`Difference::OtherResults`], and it has declined one of the compared calls. Perhaps only that text
     /// differs.

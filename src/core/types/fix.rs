@@ -147,6 +147,18 @@ pub enum Fix {
     StopAfterFailedCall,
     /// Only a store of an earlier release may be ahead of the decisions, and have the ledger skip calls.
     SkipOnlyOldCalls,
+    /// A replica compares its results with the votes of an earlier release.
+    CompareOldResults,
+    /// It compares the calls that its store has applied with those votes.
+    CompareOldCalls,
+    /// A failure in those votes that comes after an open call becomes a veto.
+    VetoOldFailures,
+    /// A replica that is starting begins again if a restore or retention takes away what it was reading.
+    RepeatStart,
+    /// A replica raises the quota of its votes if one would never fit.
+    RaiseVoteQuota,
+    /// A replica that does not speculate ignores hints.
+    IgnoreHints,
     /// A replica stops if its checksum is not the decision's.
     CompareDigests,
     /// A replica stops if an earlier process still votes under its name.

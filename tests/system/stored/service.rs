@@ -63,10 +63,14 @@ fn check(sample: &mut Sample) {
     let stored = Account::deserialize(sample.kept("account")).unwrap();
 
     // Only the release's votes can tell this replica that its function is wrong.
-    let mut wrong = open(sample, "wrong", Account::default());
-    let stopped = wait_for("the replica to stop", || wrong.poll(POLL, |_, _| Err("wrong".into())).err());
+    let stop_of = |function: Function| {
+        let mut wrong = open(sample, "wrong", Account::default());
+        wait_for("the replica to stop", || wrong.poll(POLL, function).err())
+    };
+    let stopped = stop_of(|_, _| Ok(b"wrong".to_vec()));
+    assert!(matches!(stopped, ServeError::Differs { how: Difference::OtherResults, .. }), "{stopped}");
+    let stopped = stop_of(|_, _| Err("wrong".into()));
     assert!(matches!(stopped, ServeError::Differs { how: Difference::Raised(_), .. }), "{stopped}");
-    drop(wrong);
 
     // Its function would accept all four deposits.
     let mut late = open(sample, "late", Account::default());
@@ -116,16 +120,17 @@ fn check_partners(sample: &mut Sample) {
     sample.start(&ordain);
     let stored = <[Account; 2]>::deserialize(sample.kept("accounts")).unwrap();
 
-    // New replicas take the verdicts and the decline from the release's votes.
+    // New replicas compare their results, verdicts and declines with the release's votes.
     let late = serve_pair_through(open_pair(sample, "late", Default::default()), 3);
     for (late, stored) in late.iter().zip(&stored) {
         assert_eq!((late.balance, &late.ids), (12, &stored.ids));
-        // The texts differ, since the releases have stored verdicts, and not always who has declined.
-        for order in 1..=3 {
-            let [now, then] = [late, stored].map(|account| account.records[&order].parse::<Record>().unwrap());
-            assert_eq!(now.result(), then.result());
-            assert_eq!(then.result().is_err_and(|reason| reason.ends_with("too much")), order == 2, "{then}");
+        for paid in [1, 3] {
+            assert_eq!(late.records[&paid], stored.records[&paid]);
         }
+        // Since 0.1.5, the record of a decline also names the shard that has declined.
+        let [now, then] = [late, stored].map(|account| account.records[&2].parse::<Record>().unwrap());
+        assert!(then.result().is_err_and(|reason| reason.ends_with("too much")), "{then}");
+        assert_eq!(now.result(), then.result());
     }
 
     connect(&sample.cluster, "alice").send(tx_id(4), &SHARDS, &[1]).unwrap();

@@ -1,7 +1,8 @@
 //! Brings a store to the end of what the old votes decide.
 //!
 //! It compares the store's last calls with the votes, since an old replica could commit a call before voting on it.
-//! Then it applies the calls up to the first that stays open. All replicas of a service find the same first open call.
+//! Then it applies the calls up to the first that stays open, and compares those too. All replicas of a service find
+//! the same first open call.
 //! **Invariant**: it applies nothing after that call, because the ledger may decide it differently for a peer. A later
 //! call that the old votes have failed becomes an [`OldVeto`] instead.
 //! **Limits**: it holds one batch of calls and one of messages, and reads a message only when a call needs it.
@@ -9,11 +10,12 @@ use std::collections::VecDeque;
 
 use ordain_session::shared::batch::{Batch, Transaction};
 use ordain_session::shared::bookmark::Bookmark;
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, mutate};
 
+use super::audit::Audit;
 use super::message::{CallNo, Checkpoint, Message, ends_old_votes};
 use super::stored::{OldPosition, text_of};
-use super::tally::{Decision, Tally};
+use super::tally::{Decision, Successes, Tally};
 use crate::call::Received;
 use crate::ids::{REUSED, id_of};
 use crate::position::VotePosition;
@@ -63,14 +65,26 @@ struct OpenBatch {
     records: Vec<(Timestamp, Record)>,
     ids: Vec<StoredId>,
     resume: Resume,
+    audit: Audit,
     /// The store may have begun a transaction.
     has_run: bool,
     kept: Kept,
+    /// A digest differs, and any of the calls that it covers may be the cause.
+    is_doubtful: bool,
 }
 
 impl OpenBatch {
-    const fn after(bookmark: Bookmark, resume: Resume) -> Self {
-        Self { bookmark, records: Vec::new(), ids: Vec::new(), resume, has_run: false, kept: Kept::Shared }
+    const fn after(bookmark: Bookmark, resume: Resume, audit: Audit) -> Self {
+        Self {
+            bookmark,
+            records: Vec::new(),
+            ids: Vec::new(),
+            resume,
+            audit,
+            has_run: false,
+            kept: Kept::Shared,
+            is_doubtful: false,
+        }
     }
 }
 
@@ -80,7 +94,10 @@ pub struct Follower {
     service: NodeId,
     trust_through: OrderNo,
     stored: OldPosition,
+    /// The store had been compared with the votes up to this one before the follower began.
+    compared: ParticipantSeq,
     resume: Resume,
+    audit: Audit,
     tally: Tally,
     /// The messages that the tally has yet to read, and the last one that it has read.
     messages: VecDeque<(Bookmark, Option<Message>)>,
@@ -107,7 +124,9 @@ impl Follower {
             service,
             trust_through,
             stored,
+            compared: stored.compared,
             resume: Resume { at: start, next: None },
+            audit: Audit::default(),
             tally: Tally::new(service, start),
             messages: VecDeque::new(),
             last_read: Bookmark::START,
@@ -177,7 +196,7 @@ impl Follower {
 
     /// Applies and commits one batch, which gets no further call once `has_time` is false.
     pub fn step(&mut self, program: &mut dyn Program, has_time: &dyn Fn() -> bool) -> Result<Followed, Stop> {
-        let mut batch = OpenBatch::after(self.stored.bookmark, self.resume);
+        let mut batch = OpenBatch::after(self.stored.bookmark, self.resume, self.audit);
         let calls = self.calls.take();
         let committed = self.fill(&mut batch, calls.as_ref(), program, has_time).and_then(|()| {
             self.commit(&batch, program.store())?;
@@ -189,6 +208,10 @@ impl Follower {
             Ok(count) => Ok(Followed::Committed(count)),
             Err(Stop::Store(error)) if error.is::<BatchLost>() => Ok(Followed::Committed(0)),
             Err(Stop::Store(error)) => Err(Stop::Store(error)),
+            Err(stop @ Stop::Differs(..)) if batch.is_doubtful => {
+                program.store().roll_back(0)?;
+                Err(stop)
+            }
             Err(stop) => {
                 // The calls before the one that stops the replica are sound.
                 self.commit(&batch, program.store())?;
@@ -209,6 +232,7 @@ impl Follower {
             let Some(decision) = self.decide(call) else { return Ok(()) };
             self.compare(program.store(), call, &decision)?;
             self.recalled.pop_front();
+            batch.audit = self.audit;
             if self.is_before_open_call(call, participants, &decision) {
                 self.advance(&mut batch.resume, call);
             }
@@ -257,12 +281,14 @@ impl Follower {
         self.has_met_open_call |= *decision == Decision::Open;
         if let (true, Decision::No(reason, _)) = (self.has_met_open_call, decision) {
             self.vetoes.push(OldVeto { call: call.seq.get(), order: call.order, participants, reason: reason.clone() });
+            mutate!(VetoOldFailures => self.vetoes.clear());
         }
         !self.has_met_open_call
     }
 
-    /// Fails if the store has applied a call that has failed.
-    fn compare(&self, store: &mut dyn Store, call: CallNo, decision: &Decision) -> Result<(), Stop> {
+    /// Fails if what the store has made of a call is not what the votes say.
+    fn compare(&mut self, store: &mut dyn Store, call: CallNo, decision: &Decision) -> Result<(), Stop> {
+        mutate!(CompareOldCalls => return Ok(()));
         // The old record of a repeat has its original's result.
         let has_failed = matches!(decision, Decision::No(reason, _) if original_in(reason).is_none());
         if has_failed
@@ -271,13 +297,24 @@ impl Follower {
         {
             return Err(Stop::Differs(call.order, Difference::AppliedFailedCall));
         }
+        // The operator may have excused a difference in the votes that were compared before.
+        if let Some(voted) = self.successes_to_compare(call, decision).filter(|voted| voted.number > self.compared)
+            && let Some(record) = store.find(call.order)?
+        {
+            self.audit.add(&voted, call, &record, None)?;
+        }
         Ok(())
+    }
+
+    fn successes_to_compare(&self, call: CallNo, decision: &Decision) -> Option<Successes> {
+        let must_agree = matches!(decision, Decision::Yes(_)) && call.order > self.trust_through;
+        self.tally.successes_with(call).filter(|_| must_agree)
     }
 
     /// Moves the point at which a restart begins, now that the follower has passed `call`.
     fn advance(&self, resume: &mut Resume, call: CallNo) {
         resume.next = resume.next.or_else(|| self.tally.checkpoint());
-        if !self.tally.is_amid_round(call)
+        if !self.tally.continues_after(call)
             && let Some(next) = resume.next.take_if(|next| next.suffices_after(call))
         {
             resume.at = Checkpoint { mentioned: call.order, ..next };
@@ -292,15 +329,22 @@ impl Follower {
         call: Transaction<'_>,
         decision: Decision,
     ) -> Result<bool, Stop> {
+        let voted = self.successes_to_compare(call.bookmark().into(), &decision);
         let record = match decision {
             Decision::No(reason, by) => Some(Record::new(call.ticket(), Err(reason), by)),
             Decision::Yes(verdicts) => self.run(batch, program, call, &verdicts, call.order > self.trust_through)?,
             Decision::Unvoted | Decision::Open => self.run(batch, program, call, &[], false)?,
         };
         let Some(record) = record else { return Ok(false) };
+        let id = id_of(&call);
+        if let Some(voted) = voted {
+            let compared = batch.audit.add(&voted, call.bookmark().into(), &record, Some(&id));
+            batch.is_doubtful = compared.is_err();
+            compared?;
+        }
         // Only the first call with an id stores it, so that all repeats find that call.
         if record.original().is_none() && record.result() != Err(REUSED) {
-            batch.ids.push(id_of(&call));
+            batch.ids.push(id);
         }
         batch.records.push((call.ts, record));
         batch.bookmark = call.bookmark();
@@ -330,8 +374,10 @@ impl Follower {
         let has_raised_before = self.raised.take() == Some(call.order) && batch.records.is_empty();
         let differs = |reason| Stop::Differs(call.order, Difference::Raised(reason));
         batch.has_run = true;
+        let mut given = None;
         let result = match run(program, call, setting)?.0 {
-            Run::Succeeded { result, kept, .. } => {
+            Run::Succeeded { result, verdict, kept } => {
+                given = verdict;
                 batch.kept = kept.unwrap_or(Kept::Shared);
                 Ok(result)
             }
@@ -350,7 +396,9 @@ impl Follower {
                 return Ok(None);
             }
         };
-        Ok(Some(Record::new(call.ticket(), result, self.service)))
+        let mut record = Record::new(call.ticket(), result, self.service);
+        record.old_verdict = given.map(Vec::into_boxed_slice);
+        Ok(Some(record))
     }
 
     fn commit(&mut self, batch: &OpenBatch, store: &mut dyn Store) -> Result<(), Stop> {
@@ -365,6 +413,7 @@ impl Follower {
             self.stored = OldPosition::read(store)?;
         }
         self.resume = resume;
+        self.audit = batch.audit;
         if !batch.records.is_empty() {
             self.passed = bookmark.into();
             self.tally.forget_through(self.passed);

@@ -15,6 +15,8 @@ pub(super) const VERDICT_MAX: usize = 800;
 pub(super) const CALLS_MAX: u64 = 1_000;
 /// The upper half of the number of every process that read windows.
 const READS_WINDOWS: u64 = 0x7769_6e64;
+/// This byte follows the first sum of a digest if all its bits are inverted. That made release 0.1.3 stop.
+const MARKED: u8 = 2;
 
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     first_word(blake3::Hasher::new().update(bytes))
@@ -51,11 +53,27 @@ impl Checkpoint {
     }
 }
 
+/// What replicas compared of some calls that have succeeded, or that their only shard has declined.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Digest {
+    /// The sum of the hashes of their results and verdicts.
+    pub(super) outputs: u64,
+    /// That of the calls, and of the verdicts of separate commits that they have read, if it is known.
+    pub(super) inputs: Option<u64>,
+}
+
+impl Digest {
+    pub(super) fn plus(self, other: Self) -> Self {
+        let inputs = self.inputs.zip(other.inputs).map(|(own, other)| own.wrapping_add(other));
+        Self { outputs: self.outputs.wrapping_add(other.outputs), inputs }
+    }
+}
+
 /// What a message says about a call.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Body {
     /// The calls from `first` up to that one have succeeded.
-    Yes { first: ParticipantSeq, verdict: Option<Vec<u8>> },
+    Yes { first: ParticipantSeq, digest: Digest, verdict: Option<Vec<u8>> },
     /// The votes on that call and on later ones.
     Window(Vec<Entry>),
     /// It has no effect. The explanation is the pieces with these hashes, and then `rest`.
@@ -68,7 +86,7 @@ pub(super) enum Body {
     Veto(String),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Message {
     /// The service in whose name it was sent.
     pub(super) service: NodeId,
@@ -125,13 +143,14 @@ impl Body {
         match kind {
             b'Y' => {
                 let first = fields.seq()?;
-                let _digest_of_results = fields.word()?;
-                if fields.byte()? != 0 {
-                    let _digest_of_requests = fields.word()?;
-                }
+                let first_sum = fields.word()?;
+                let flag = fields.byte()?;
+                let outputs = if flag == MARKED { !first_sum } else { first_sum };
+                let inputs = if flag == 0 { None } else { Some(fields.word()?) };
                 // Release 0.1.3 ignored these bytes, so a malformed verdict does not invalidate the vote.
                 let verdict = fields.counted(VERDICT_MAX).map(<[u8]>::to_vec);
-                (call.seq.get().checked_sub(first.get())? < CALLS_MAX).then_some(Self::Yes { first, verdict })
+                let is_valid = call.seq.get().checked_sub(first.get())? < CALLS_MAX;
+                is_valid.then_some(Self::Yes { first, digest: Digest { outputs, inputs }, verdict })
             }
             b'R' => window::decode(call, fields).map(Self::Window),
             b'N' => {

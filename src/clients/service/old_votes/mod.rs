@@ -10,7 +10,9 @@
 //! | `tally`, `round` | say what the messages decide |
 //! | `stored` | reads and writes a store's position among them |
 //! | `search` | finds the message at which a store can begin to read |
+//! | `audit` | compares results with the digests in the votes |
 //! | `follower` | compares a store with the decisions, and applies those that it lacks |
+mod audit;
 mod follower;
 mod message;
 mod round;

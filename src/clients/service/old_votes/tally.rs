@@ -9,7 +9,7 @@ use ordain_session::shared::decline;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq};
 use ordain_wire::history::Landmark;
 
-use super::message::{Body, CallNo, Checkpoint, Fields, Message, hash};
+use super::message::{Body, CallNo, Checkpoint, Digest, Fields, Message, hash};
 use super::round::{Window, counted_entries};
 use super::window::{Answer, Entry};
 use crate::record::{escaped, reason_of_repeat};
@@ -30,6 +30,16 @@ pub(super) enum Decision {
     Yes(Vec<(NodeId, Option<Vec<u8>>)>),
     /// It has failed for this reason, which that service has given.
     No(String, NodeId),
+}
+
+/// The calls that one yes of the service covers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Successes {
+    pub(super) first: ParticipantSeq,
+    pub(super) last: ParticipantSeq,
+    pub(super) digest: Digest,
+    /// The number of the yes in the vote sequence.
+    pub(super) number: ParticipantSeq,
 }
 
 /// Of the votes on a call, the least gives the reason for a failure.
@@ -55,6 +65,8 @@ struct Vote {
     shards: Option<Vec<NodeId>>,
     first: ParticipantSeq,
     says: Says,
+    /// Only a replica's yes has one.
+    digest: Option<Digest>,
     rank: Rank,
     /// Its number in the vote sequence.
     number: ParticipantSeq,
@@ -71,7 +83,16 @@ impl Vote {
         };
         let Window { service, number, .. } = *window;
         let shards = Some(window.shards.clone());
-        Self { service, shards, first: entry.call.seq, says, rank, number, continues_round: false }
+        Self {
+            service,
+            shards,
+            first: entry.call.seq,
+            says,
+            digest: entry.digest,
+            rank,
+            number,
+            continues_round: false,
+        }
     }
 }
 
@@ -123,13 +144,14 @@ impl Tally {
             shards,
             first: call.seq,
             says,
+            digest: None,
             rank,
             number,
             continues_round: false,
         };
         match body {
-            Body::Yes { first, verdict } => {
-                self.count(call, Vote { first, ..vote(Some(shards), (Rank::Yes, Ok(verdict))) });
+            Body::Yes { first, digest, verdict } => {
+                self.count(call, Vote { first, digest: Some(digest), ..vote(Some(shards), (Rank::Yes, Ok(verdict))) });
             }
             Body::No { pieces, rest } => {
                 let says = self.explain(call, &pieces, &rest);
@@ -250,9 +272,16 @@ impl Tally {
             // The other shards never see a veto on a local call, so the round overrules it.
             self.own.retain(|vetoed, _| !local_calls.contains(vetoed));
             let (first, last) = local_calls.into_inner();
-            let shards = Some(Vec::new());
-            self.own
-                .insert(last, Vote { shards, first, says: Ok(None), rank: Rank::Yes, continues_round: true, ..vote });
+            let yes = Vote {
+                shards: Some(Vec::new()),
+                first,
+                says: Ok(None),
+                digest: entry.local_digest,
+                rank: Rank::Yes,
+                continues_round: true,
+                ..vote
+            };
+            self.own.insert(last, yes);
         }
         self.own.insert(entry.call.seq, vote);
         self.state.voted = self.state.voted.max(entry.call.seq);
@@ -302,9 +331,17 @@ impl Tally {
         }
     }
 
-    /// Whether the round that has decided the call has also decided the next. No reader can begin between them.
-    pub(super) fn is_amid_round(&self, call: CallNo) -> bool {
-        self.own_vote(call).is_some_and(|vote| vote.continues_round)
+    /// The service's own yes that covers a call. The call may have failed at another shard all the same.
+    pub(super) fn successes_with(&self, call: CallNo) -> Option<Successes> {
+        let (&last, vote) = self.own.range(call.seq..).next().filter(|(_, vote)| vote.first <= call.seq)?;
+        Some(Successes { first: vote.first, last, digest: vote.digest?, number: vote.number })
+    }
+
+    /// Whether the yes or the round that has decided the call has also decided the next. A reader that began between
+    /// them could not compare the yes, or decide the round.
+    pub(super) fn continues_after(&self, call: CallNo) -> bool {
+        let continues_yes = self.successes_with(call).is_some_and(|yes| yes.last > call.seq);
+        continues_yes || self.own_vote(call).is_some_and(|vote| vote.continues_round)
     }
 
     /// Whether any call after this one has a vote.

@@ -2,7 +2,7 @@
 //! two entries name only its own shard, and have succeeded there.
 use ordain_types::{OrderNo, ParticipantSeq};
 
-use super::message::{CALLS_MAX, CallNo, Fields, VERDICT_MAX};
+use super::message::{CALLS_MAX, CallNo, Digest, Fields, VERDICT_MAX};
 
 const TEXT_MAX: usize = 900;
 
@@ -30,6 +30,9 @@ pub(super) enum Answer {
 pub(super) struct Entry {
     pub(super) call: CallNo,
     pub(super) answer: Answer,
+    /// The digests of a yes, and of any local calls before it.
+    pub(super) digest: Option<Digest>,
+    pub(super) local_digest: Option<Digest>,
     /// The later entries rest on this call's effects.
     pub(super) assumes_success: bool,
     /// A bit for each shard whose verdict the function was given, and a hash of those verdicts.
@@ -58,9 +61,10 @@ fn decode_entry(previous: CallNo, fields: &mut Fields<'_>) -> Option<Entry> {
     let flags = fields.byte()?;
     let distance = varint(fields)?;
     let mut local_calls = 0;
+    let mut local_digest = None;
     if flags & HAS_LOCAL_CALLS != 0 {
         local_calls = varint(fields).filter(|count| *count > 0)?;
-        let _digest = fields.word()?;
+        local_digest = Some(digest_in(fields)?);
     }
     // Each local call has an order number between those of the two entries.
     if local_calls >= distance {
@@ -72,15 +76,21 @@ fn decode_entry(previous: CallNo, fields: &mut Fields<'_>) -> Option<Entry> {
     };
     let (givers, verdicts_hash) =
         if flags & HAS_ASSUMED_VERDICTS == 0 { (0, 0) } else { (varint(fields)?, fields.word()?) };
+    let mut digest = None;
     let answer = match flags & KIND {
         DECLINE => Answer::Decline(String::from_utf8(bytes(fields, TEXT_MAX)?).ok()?),
         ABSTENTION => Answer::Abstention,
         _ => {
-            let _digest = fields.word()?;
+            digest = Some(digest_in(fields)?);
             Answer::Yes(if flags & HAS_VERDICT == 0 { None } else { Some(bytes(fields, VERDICT_MAX)?) })
         }
     };
-    Some(Entry { call, answer, assumes_success: flags & KIND == KEPT_YES, givers, verdicts_hash })
+    Some(Entry { call, answer, digest, local_digest, assumes_success: flags & KIND == KEPT_YES, givers, verdicts_hash })
+}
+
+/// A window has only the first sum of a digest.
+fn digest_in(fields: &mut Fields<'_>) -> Option<Digest> {
+    Some(Digest { outputs: fields.word()?, inputs: None })
 }
 
 /// Reads seven bits from each byte, the lowest first. The top bit says that more follow.

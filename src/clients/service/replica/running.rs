@@ -321,6 +321,7 @@ impl ServiceReplica {
     fn source_for(&self, index: usize) -> Source {
         // A hinted verdict may come from another shard's false state.
         let takes_hints = self.options.speculate && !self.doubts.distrusts_hints(self.position_of(index));
+        mutate!(IgnoreHints => let takes_hints = true);
         if takes_hints { Source::LedgerOrHints } else { Source::Ledger }
     }
 

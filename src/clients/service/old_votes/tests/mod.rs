@@ -1,7 +1,8 @@
 //! What stores make of old votes. The tests in `tests/system/stored` read the votes that the releases have written.
 mod order;
+mod tally;
 
-use ordain_types::{NodeId, OrderNo};
+use ordain_types::{Fix, Mutated, NodeId, OrderNo};
 
 use self::order::Entry::{Decline, UndoneYes, Yes};
 use self::order::{Order, Shard};
@@ -25,6 +26,25 @@ fn upgraded(order: &mut Order, service: u32) -> Shard {
     assert_eq!((&killed.effects, &killed.records, &killed.ids), (&shard.effects, &shard.records, &shard.ids));
     assert_eq!(killed.vetoes, shard.vetoes);
     shard
+}
+
+fn without<T>(rule: Fix, test: impl FnOnce() -> T) -> T {
+    Fix::undo(Mutated::new(rule));
+    let result = test();
+    Fix::undo(Mutated::NONE);
+    result
+}
+
+/// The call at which a store stops, and why. It is killed after so many commits, again and again.
+fn difference(order: &Order, shard: &mut Shard, commits: Option<usize>) -> Option<(u64, Difference)> {
+    loop {
+        match order.follow_for(shard, commits) {
+            Ok(None) => assert!(shard.commits < 100, "a restart gets no further"),
+            Ok(Some(_)) => return None,
+            Err(Stop::Differs(at, how)) => return Some((at.get(), how)),
+            Err(stop) => panic!("{stop:?}"),
+        }
+    }
 }
 
 #[test]
@@ -120,6 +140,85 @@ fn a_failure_despite_a_yes_stops_the_replica_unless_it_is_trusted() {
 }
 
 #[test]
+fn a_replica_with_another_result_than_an_old_vote_stops_unless_it_is_trusted() {
+    use Difference::{OtherResults, OtherResultsOrDeclines};
+    for (data, how) in [("", OtherResults), ("give", OtherResults), ("decline", OtherResultsOrDeclines)] {
+        let mut order = Order::default();
+        let [a, b, c, d] = [data, data, "", ""].map(|data| order.call(&[1], data));
+        order.yes(&[1], a, c);
+        order.yes(&[1], d, d);
+        upgraded(&mut order, 1);
+        let mut faulty = Shard::new(1);
+        faulty.errs_on = b;
+        assert_eq!(without(Fix::CompareOldResults, || difference(&order, &mut faulty.clone(), None)), None);
+        for commits in [None, Some(1)] {
+            let mut shard = faulty.clone();
+            assert_eq!(difference(&order, &mut shard, commits), Some((c, how.clone())));
+            // A mended function does not mend what the store has committed.
+            shard.errs_on = 0;
+            assert_eq!(difference(&order, &mut shard, commits), Some((c, how.clone())));
+            assert_eq!(shard.records.len(), 2);
+            shard.trust_through = c;
+            assert_eq!((difference(&order, &mut shard, commits), shard.records.len()), (None, 4));
+        }
+    }
+}
+
+#[test]
+fn a_batch_with_another_result_than_an_old_vote_is_not_committed() {
+    let mut order = Order::default();
+    let [a, b] = [""; 2].map(|data| order.call(&[1], data));
+    order.yes(&[1], a, b);
+    order.hello(1);
+    let mut shard = Shard::new(1);
+    shard.errs_on = a;
+    assert_eq!((difference(&order, &mut shard, None), shard.commits), (Some((b, Difference::OtherResults)), 0));
+    shard.errs_on = 0;
+    shard.losses = 1;
+    assert_eq!((difference(&order, &mut shard, None), shard.effects), (None, vec![a, b]));
+}
+
+#[test]
+fn the_results_in_a_round_are_compared_and_those_of_its_local_calls() {
+    let mut order = Order::default();
+    let calls @ [a, _, b] = [&[1, 2][..], &[1], &[1, 2]].map(|shards| order.call(shards, ""));
+    for shards in [[1, 2], [2, 1]] {
+        order.window(&shards, &[Yes(a, None, None), Yes(b, None, None)]);
+    }
+    order.hello(1);
+    for call in calls {
+        let mut shard = Shard::new(1);
+        shard.errs_on = call;
+        assert_eq!(difference(&order, &mut shard, None), Some((call, Difference::OtherResults)));
+    }
+}
+
+#[test]
+fn a_replica_stops_if_it_does_not_read_a_verdict_that_the_voter_has_read() {
+    let mut order = Order::default();
+    let [a, b] = [""; 2].map(|data| order.call(&[1, 2], data));
+    order.yes_after_reading(&[2], a, 0);
+    order.yes_after_reading(&[2], b, 7);
+    order.hello(2);
+    assert_eq!(difference(&order, &mut Shard::new(2), None), Some((b, Difference::OtherVerdicts)));
+}
+
+#[test]
+fn the_results_in_an_old_store_are_compared_unless_its_release_has_done_that() {
+    let mut order = Order::default();
+    // The old store has given no verdict.
+    let [a, b] = ["give", ""].map(|data| order.call(&[1], data));
+    order.yes(&[1], a, b);
+    order.hello(1);
+    for through in [a, b] {
+        let store = order.old_store(1, through, "v1 0 0 0");
+        assert_eq!(difference(&order, &mut store.clone(), None), Some((b, Difference::OtherResults)));
+        assert_eq!(without(Fix::CompareOldCalls, || difference(&order, &mut store.clone(), None)), None);
+    }
+    assert_eq!(difference(&order, &mut order.old_store(1, b, "v1 0 0 1"), None), None);
+}
+
+#[test]
 fn a_store_that_has_applied_a_failed_call_stops_unless_it_is_trusted() {
     for is_vetoed_early in [false, true] {
         let mut order = Order::default();
@@ -130,6 +229,7 @@ fn a_store_that_has_applied_a_failed_call_stops_unless_it_is_trusted() {
         order.veto(&[1], b);
         order.hello(1);
         let mut shard = order.old_store(1, c, "v1 0 0 0");
+        assert_eq!(without(Fix::CompareOldCalls, || difference(&order, &mut shard.clone(), None)), None);
         for _ in 0..2 {
             let stopped = order.follow(&mut shard);
             assert!(matches!(stopped, Err(Stop::Differs(at, Difference::AppliedFailedCall)) if at.get() == b));
@@ -205,12 +305,13 @@ fn a_call_that_another_shard_has_failed_ahead_becomes_a_veto() {
 
     let behind = upgraded(&mut order, 2);
     assert_eq!((behind.outcomes(), behind.vetoed()), (vec![], vec![a, b]));
+    assert_eq!(without(Fix::VetoOldFailures, || upgraded(&mut order, 2)).vetoes, []);
     let veto = &behind.vetoes[0];
     assert_eq!((veto.call, &veto.participants[..], &*veto.reason), (2, &[1, 2].map(NodeId::new)[..], DECLINED));
     // This peer has passed the open call, but must not settle the next ones by itself.
     let mut ahead = order.old_store(2, local, "v1 0 0 0");
     order.follow(&mut ahead).unwrap();
-    assert_eq!((ahead.outcomes(), &ahead.vetoes), (vec!["old"], &behind.vetoes));
+    assert_eq!((ahead.outcomes(), &ahead.vetoes), (vec!["ok"], &behind.vetoes));
 }
 
 /// The number of calls that each of two shards applies, after `vote` was given four calls that name both.

@@ -1,5 +1,6 @@
 //! An order with calls and old votes, as the releases wrote them, and a store that follows it.
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 
 use ordain_session::shared::batch::Batch;
 use ordain_session::shared::bookmark::{Bookmark, Position};
@@ -8,6 +9,8 @@ use ordain_wire::data::votes::{FIRST_SEQUENCE, MAGIC};
 use ordain_wire::data::voting::{self, List, Standing};
 use ordain_wire::transaction::{TRANSACTION_MAX, write};
 
+use super::DECLINED;
+use crate::ids::id_of;
 use crate::old_votes::message::hash;
 use crate::old_votes::{Followed, Follower, Found, OldPosition, OldVeto, Search};
 use crate::{BatchLost, Call, Commit, Failure, Kept, Program, Record, Stop, Store, StoreError, StoredId, VotePosition};
@@ -35,6 +38,8 @@ pub(super) enum Entry {
 pub(super) struct Order {
     sequences: BTreeMap<u32, Vec<(u64, Vec<u8>)>>,
     last: u64,
+    /// The data of the calls.
+    calls: BTreeMap<u64, String>,
     /// The `read`, `voted` and `mentioned` of the next messages, and whether their author cannot read windows.
     pub(super) checkpoint: [u64; 3],
     pub(super) predates_windows: bool,
@@ -57,7 +62,24 @@ impl Order {
 
     /// The data says what the function does: see [`Shard::run`].
     pub(super) fn call(&mut self, participants: &[u32], data: &str) -> u64 {
-        self.send(participants, 1, data.as_bytes())
+        let call = self.send(participants, 1, data.as_bytes());
+        self.calls.insert(call, data.to_owned());
+        call
+    }
+
+    /// The first sum of a healthy replica's digest of its calls among these.
+    fn digest(&self, service: u32, calls: impl RangeBounds<u64>) -> u64 {
+        let digest_of = |(call, data): (&u64, &String)| {
+            let (length, outputs) = match &**data {
+                "decline" => (!(DECLINED.len() as u64), DECLINED),
+                "read" if service != 1 => (5, "firstfirst"),
+                "give" => (2, "okgiven"),
+                _ => (2, "okok"),
+            };
+            hash(&[&words(&[*call, length]), outputs.as_bytes()].concat())
+        };
+        let is_own = |(call, _): &(&u64, _)| self.sequences[&service].iter().any(|(order, _)| order == *call);
+        self.calls.range(calls).filter(is_own).map(digest_of).fold(0, u64::wrapping_add)
     }
 
     fn seq(&self, service: u32, call: u64) -> u64 {
@@ -80,11 +102,24 @@ impl Order {
     }
 
     pub(super) fn yes(&mut self, shards: &[u32], first: u64, last: u64) {
-        self.vote(shards, b'Y', last, &[words(&[self.seq(shards[0], first), 0]), vec![0]].concat());
+        let digest = self.digest(shards[0], first..=last);
+        self.vote(shards, b'Y', last, &[words(&[self.seq(shards[0], first), digest]), vec![0]].concat());
+    }
+
+    /// The second sum of its digest is that of the call's request, and of a verdict with the hash `read`, unless that is 0.
+    pub(super) fn yes_after_reading(&mut self, shards: &[u32], call: u64, read: u64) {
+        self.vote(shards, b'Y', call, &self.marked_yes(shards[0], call, read));
+    }
+
+    fn marked_yes(&self, service: u32, call: u64, read: u64) -> Vec<u8> {
+        let seq = self.seq(service, call);
+        let batch = self.read(service, ParticipantSeq::new(seq - 1), 1);
+        let request = id_of(&batch.iter().next().unwrap()).request.cast_unsigned();
+        [words(&[seq, !self.digest(service, call..=call)]), vec![2], words(&[request ^ read])].concat()
     }
 
     pub(super) fn yes_with_verdict(&mut self, shards: &[u32], call: u64, verdict: &str) {
-        let head = [words(&[self.seq(shards[0], call), 0]), vec![2], words(&[0, verdict.len() as u64])].concat();
+        let head = [self.marked_yes(shards[0], call, 0), words(&[verdict.len() as u64])].concat();
         self.vote(shards, b'Y', call, &[&head, verdict.as_bytes()].concat());
     }
 
@@ -123,17 +158,19 @@ impl Order {
             let (mut flags, mut fields) = (0, vec![short(call.1 - previous.1)]);
             if call.0 > previous.0 + 1 {
                 flags |= 8;
-                fields.extend([vec![short(call.0 - previous.0 - 1)], words(&[0])].concat());
+                let digest = self.digest(shards[0], previous.1 + 1..call.1);
+                fields.extend([vec![short(call.0 - previous.0 - 1)], words(&[digest])].concat());
             }
             if let Entry::Yes(_, _, Some(read)) = entry {
                 flags |= 16;
                 let read = [&words(&[read.len() as u64]), read.as_bytes()].concat();
                 fields.extend([vec![1], words(&[hash(&read)])].concat());
             }
+            let digest = words(&[self.digest(shards[0], call.1..=call.1)]);
             let (kind, answer) = match entry {
-                Entry::Yes(_, None, _) => (0, words(&[0])),
-                Entry::Yes(_, Some(verdict), _) => (4, [words(&[0]), counted(verdict)].concat()),
-                Entry::UndoneYes(_) => (1, words(&[0])),
+                Entry::Yes(_, None, _) => (0, digest),
+                Entry::Yes(_, Some(verdict), _) => (4, [digest, counted(verdict)].concat()),
+                Entry::UndoneYes(_) => (1, digest),
                 Entry::Decline(_) => (2, counted("no")),
             };
             bytes.extend([vec![flags | kind], fields, answer].concat());
@@ -225,7 +262,7 @@ impl Order {
         let mut shard = Shard { votes: format!("{votes} {}", Bookmark::START), ..Shard::new(service) };
         let calls = self.read(service, ParticipantSeq::default(), usize::MAX);
         for call in calls.iter().take_while(|call| call.order.get() <= through) {
-            shard.records.push(Record::new(call.ticket(), Ok(b"old".to_vec()), NodeId::new(service)));
+            shard.records.push(Record::new(call.ticket(), Ok(b"ok".to_vec()), NodeId::new(service)));
             shard.effects.push(call.order.get());
             shard.bookmark = Some(call.bookmark());
         }
@@ -248,6 +285,8 @@ pub(super) struct Shard {
     /// So many further commits lose their batch.
     pub(super) losses: usize,
     pub(super) is_read_only: bool,
+    /// The function gives a wrong result for this call, and another verdict or text if it has one.
+    pub(super) errs_on: u64,
     open: Vec<u64>,
     is_open: bool,
     running: Option<u64>,
@@ -279,7 +318,11 @@ impl Program for Shard {
 
     fn run(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         self.running = Some(call.order.get());
+        let errs = call.order.get() == self.errs_on;
         match call.data {
+            b"decline" if errs => Err(Failure::Declined("never".to_owned())),
+            b"give" => call.give_verdict(if errs { b"other" } else { b"given" }).map(|()| b"ok".to_vec()),
+            _ if errs => Ok(b"wrong".to_vec()),
             b"raise" => Err("raised".into()),
             b"decline" => Err(Failure::Declined("no".to_owned())),
             b"read" if self.service != 1 => Ok(call.verdict_of(NodeId::new(1))?.to_vec()),
