@@ -2,8 +2,8 @@
 use std::sync::mpsc;
 
 use ordain::{
-    CallError, Connector, CursorId, CursorOptions, Difference, Failure, NodeId, Options, OutcomeError, ParticipantSeq,
-    ServeError, Span,
+    CallError, Connector, CursorId, CursorOptions, Difference, Failure, Instance, NodeId, Options, OutcomeError,
+    ParticipantSeq, ServeError, Span, SubscriptionError,
 };
 
 use ordain_client::FailCallError;
@@ -244,11 +244,21 @@ fn an_old_copy_finds_its_votes_before_the_cursor() {
 }
 
 #[test]
+fn an_empty_store_does_not_start_in_another_instance_than_its_program_has_asked_for() {
+    let cluster = start_cluster();
+    let connector = Connector::from(servers(&cluster, "local")).with_instance(Instance::new(1));
+    let service = connector.service(CursorId::new(Some(ONE), "a").unwrap(), Disk::default().open()).unwrap();
+    let stop = run(service, deposit).stopped();
+    assert!(matches!(stop, ServeError::Subscription(SubscriptionError::OtherInstance { .. })), "{stop}");
+}
+
+#[test]
 fn a_participant_that_can_have_no_vote_sequence_is_refused() {
     let cluster = start_cluster();
     connect(&cluster, "alice").send(tx_id(0), &[NodeId::new(4_250_000_001)], b"in use").unwrap();
     let refusal = run(open(&cluster, ONE, "a", &Disk::default()), deposit).stopped();
     assert!(matches!(&refusal, ServeError::Unfit(why) if why.contains("another id")), "{refusal}");
+    assert_eq!(cursor(&cluster, "votes.a"), None);
 
     let too_large = CursorId::new(Some(NodeId::new(50_000_000)), "a").unwrap();
     let refusal = Connector::from(servers(&cluster, "local")).service(too_large, Disk::default().open()).unwrap_err();

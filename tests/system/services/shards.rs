@@ -54,7 +54,7 @@ fn a_call_takes_effect_at_all_shards_or_at_none_and_only_once() {
         .fail_call(TWO, ParticipantSeq::new(4), "poison", Span::secs(60))
         .unwrap();
     let _running = start_all();
-    assert!(failure(call(4, b"pay")).contains("poison"));
+    assert_eq!(failure(call(4, b"pay")), "poison");
     assert_eq!(call(5, b"pay").unwrap(), b"-20");
     assert_eq!(call(1, b"pay").unwrap(), b"-10");
     assert_eq!(balances(6), [-20, -20, 20, 20]);
@@ -223,4 +223,8 @@ fn all_replicas_read_the_decided_verdict_and_one_that_gives_another_stops() {
     let _late = buy("d", &disk);
     assert!(matches!(faulty.stopped(), ServeError::Differs { how: Difference::OtherResults, .. }));
     assert_eq!(disk.balance_after(1), -10);
+
+    let _rebuilt = sell("e", &[10]);
+    connect(&cluster, "alice").call(tx_id(2), &BOTH, b"seat").unwrap();
+    assert_eq!(disk.balance_after(2), -20);
 }

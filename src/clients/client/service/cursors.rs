@@ -109,6 +109,7 @@ impl Cursors {
 
     /// Makes room for long verdicts. The default quota shrinks as a cluster gets more services, of which few need much.
     pub(super) fn raise_quota_of_votes(&mut self, now: LocalTime) -> Result<(), ServeError> {
+        mutate!(RaiseVoteQuota => return Ok(()));
         let Some(cursor) = votes::vote_cursor(self.own).filter(|_| now >= self.raise_at) else { return Ok(()) };
         let Some(sequence) = cursor.participant() else { return Ok(()) };
         self.raise_at = now.plus(LIST_EVERY);

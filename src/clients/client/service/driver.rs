@@ -67,7 +67,8 @@ impl Driver {
         settings.connector.instance = Instance::NONE;
         // Votes need no sender's order, in which one failure would stop them all.
         settings.connector.is_in_order = false;
-        Ok(Self { settings, answers, calls, state: State::Starting(Start::new()) })
+        let state = State::Starting(Start::new(&calls));
+        Ok(Self { settings, answers, calls, state })
     }
 
     pub(super) fn is_batch_open(&self) -> bool {
@@ -101,22 +102,42 @@ impl Driver {
             }
         }
         match worked {
-            Ok(step) if !self.has_other_history() => Ok(step),
-            Ok(step) => self.start_again(program.store()).map(|()| step),
+            Ok(step) if !self.is_outdated() => Ok(step),
+            Ok(step) => {
+                self.start_again(program.store())?;
+                Ok(if step == Step::Waiting { Step::Worked } else { step })
+            }
             Err(error) => self.recover_from(error, program.store()).map(|()| Step::Worked),
         }
     }
 
-    fn has_other_history(&self) -> bool {
-        matches!(&self.state, State::Running(running) if running.has_other_history(&self.calls))
+    /// Whether the replica cannot go on from what it has read, as after a restore.
+    fn is_outdated(&self) -> bool {
+        match &self.state {
+            State::Starting(start) => start.is_outdated(&self.calls),
+            State::Running(running) => running.has_other_history(&self.calls),
+            State::Stopped => false,
+        }
+    }
+
+    /// Whether a loss may concern only what the replica has read ahead, and not its store.
+    fn may_outlive_loss(&self) -> bool {
+        match &self.state {
+            State::Starting(start) => {
+                mutate!(RepeatStart => return false);
+                !start.is_store_in_question
+            }
+            State::Running(_) => true,
+            State::Stopped => false,
+        }
     }
 
     /// Starts the replica again if that may get it past `error`. Otherwise it returns the error.
     pub(super) fn recover_from(&mut self, error: ServeError, store: &mut dyn Store) -> Result<(), ServeError> {
         // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
-        let has_lost_cursor = error.is_missing_cursor() && self.has_other_history();
+        let has_lost_cursor = error.is_missing_cursor() && self.is_outdated();
         mutate!(AddLostCursor => let has_lost_cursor = false);
-        if (error.is_loss() || has_lost_cursor) && matches!(self.state, State::Running(_)) {
+        if (error.is_loss() || has_lost_cursor) && self.may_outlive_loss() {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
             return self.start_again(store);
         }
@@ -136,11 +157,13 @@ impl Driver {
     /// Drops all that it has read, and goes back to the last commit.
     fn start_again(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         self.abort_batch(store)?;
-        let State::Running(running) = &self.state else { return Ok(()) };
-        let bookmark = running.replica.bookmark();
+        let bookmark = match &self.state {
+            State::Running(running) => running.replica.bookmark(),
+            _ => store.bookmark()?,
+        };
         self.answers.reset();
         self.resubscribe(bookmark)?;
-        self.state = State::Starting(Start::new());
+        self.state = State::Starting(Start::new(&self.calls));
         Ok(())
     }
 
@@ -155,11 +178,7 @@ impl Driver {
         let State::Starting(start) = &mut self.state else { return Ok(Step::Worked) };
         match start.turn(&self.settings, &mut self.calls, program)? {
             Starting::Waiting => Ok(Step::Waiting),
-            Starting::Again => {
-                self.resubscribe(program.store().bookmark()?)?;
-                self.state = State::Starting(Start::new());
-                Ok(Step::Worked)
-            }
+            Starting::Worked => Ok(Step::Worked),
             Starting::Committed(count) => {
                 self.resubscribe(program.store().bookmark()?)?;
                 Ok(Step::Committed(count))

@@ -113,7 +113,7 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "on transaction {order}, its function asks for a verdict that the replica whose vote counted did not need. \
+            "on transaction {order}, its function does not ask for the same verdicts as the replica whose vote counted. \
              Restart this replica with the same code as the others, or {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
@@ -149,6 +149,12 @@ impl fmt::Display for ServeError {
                      with this replica's name"
                 )
             }
+            Self::Cursor(RegistryError::Gone(after)) => write!(
+                f,
+                "cannot register this replica, because the calls after number {after} exceed the service's quota or \
+                 have been deleted. Make room for them with `ordain participant add ID --cursor NAME --after {after} \
+                 --quota SIZE`, using this replica's participant id and name. If they are deleted, {REBUILD}"
+            ),
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
             Self::Outcome(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket error: {error}"),

@@ -7,7 +7,7 @@
 //! | `mod`, `error`, `settings` | what the user sees, and has chosen |
 //! | `driver` | the loop |
 //! | `start`, `upgrade` | checks the store and adds the cursors; follows the votes of earlier releases |
-//! | `voter`, `cursors` | reads and sends the messages of the vote sequence; lists the other replicas |
+//! | `voter`, `sender`, `cursors` | reads the vote sequence; sends to it; lists the other replicas |
 //! | `answers`, `presence` | gives results; listens during a long call |
 //! | `veto`, `standstill`, `decisions` | the operator's no; what a stalled service waits for; how both read decisions |
 //! | `fresh` | lets another process wait until a replica's store is up to date |
@@ -19,6 +19,7 @@ mod driver;
 mod error;
 mod fresh;
 mod presence;
+mod sender;
 mod settings;
 mod standstill;
 mod start;

@@ -1,4 +1,6 @@
 //! What a replica does before it applies or answers anything, and again after a restore.
+//!
+//! **Invariant**: a start only moves forward, within one instance. If that changes, the driver replaces the start.
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
@@ -15,11 +17,12 @@ use crate::query::error::QueryError;
 use crate::query::registry::{CursorOptions, Registry, RegistryError};
 use crate::query::votes::{Joined, NoVotes};
 use crate::subscription::blocking::Subscription;
-use crate::subscription::bookmark::Bookmark;
+use crate::subscription::bookmark::{Bookmark, Position};
 use crate::subscription::error::SubscriptionError;
 use crate::warnings::Warnings;
 
-/// How long one call of the registry may take. That doubles with each failure, or a slow link would fail them all.
+/// How long one call of the registry may take. That doubles with each failure. On a congested link a round trip takes
+/// longer, and each new attempt adds to the congestion.
 const REGISTRY_WAIT: Span = Span::secs(1);
 const REGISTRY_WAIT_MAX: Span = Span::secs(8);
 /// The pause before the next attempt to join.
@@ -52,25 +55,22 @@ pub(super) struct Membership {
 /// What a turn of the start has come to.
 pub(super) enum Starting {
     Waiting,
-    /// The history has changed under the subscription. Only a new one tells whether that affects the store.
-    Again,
+    /// The next turn may do more.
+    Worked,
     /// It has applied so many calls that an earlier release has decided.
     Committed(usize),
-    Done(Box<Membership>, VotePosition),
-}
-
-enum Next {
-    Now(Step),
-    Later(Step, Starting),
+    /// The replica can go on from this position among the votes.
     Done(Box<Membership>, VotePosition),
 }
 
 #[derive(Debug)]
 pub(super) struct Start {
     step: Step,
+    /// The instance that has accepted the bookmark.
     instance: Instance,
-    /// Once the servers have accepted the bookmark, the subscription may have read beyond it.
-    was_accepted: bool,
+    /// The servers have yet to accept the bookmark, or they have refused the basis. A loss is then the store's own. At
+    /// other times it may concern only what was read ahead.
+    pub(super) is_store_in_question: bool,
     /// The store's basis, once the servers have accepted it.
     basis: Bookmark,
     begun_at: LocalTime,
@@ -79,11 +79,13 @@ pub(super) struct Start {
 }
 
 impl Start {
-    pub(super) fn new() -> Self {
+    /// `calls` is a new subscription at the store's bookmark.
+    pub(super) fn new(calls: &Subscription) -> Self {
         Self {
             step: Step::CheckBookmark,
             instance: Instance::NONE,
-            was_accepted: false,
+            // An empty store fits any history, unless its program has asked for a particular instance.
+            is_store_in_question: calls.position() != Position::START,
             basis: Bookmark::START,
             begun_at: clock::monotonic(),
             registry_wait: REGISTRY_WAIT,
@@ -91,41 +93,54 @@ impl Start {
         }
     }
 
-    /// Goes as far as it can without waiting. `calls` is at the store's bookmark. After an error it begins again.
+    /// Whether what it has checked or read no longer holds.
+    pub(super) fn is_outdated(&self, calls: &Subscription) -> bool {
+        match &self.step {
+            Step::CheckBookmark => false,
+            Step::Upgrade(upgrade, _) if upgrade.is_outdated() => true,
+            _ => calls.position().instance != self.instance,
+        }
+    }
+
+    /// Takes one step, without waiting. `calls` is at the store's bookmark.
     pub(super) fn turn(
         &mut self,
         settings: &Settings,
         calls: &mut Subscription,
         program: &mut dyn Program,
     ) -> Result<Starting, ServeError> {
-        let is_accepted = match calls.is_accepted().map_err(ServeError::from) {
-            Err(error) if error.is_loss() && (self.was_accepted || fits_any_history(settings, program.store())?) => {
-                return Ok(Starting::Again);
-            }
-            answer => answer?,
-        };
-        self.was_accepted |= is_accepted;
-        if calls.position().instance != self.instance {
-            self.instance = calls.position().instance;
-            self.step = Step::CheckBookmark;
+        let is_accepted = calls.is_accepted()?;
+        if self.is_outdated(calls) {
+            return Ok(Starting::Worked);
         }
-        loop {
-            let next = match std::mem::replace(&mut self.step, Step::CheckBookmark) {
-                Step::CheckBookmark if is_accepted => self.after_bookmark(settings, program.store())?,
-                Step::CheckBookmark => Next::Later(Step::CheckBookmark, Starting::Waiting),
-                Step::CheckBasis(votes) => self.check_basis(settings, votes)?,
-                Step::Join(at) if clock::monotonic() < at => Next::Later(Step::Join(at), Starting::Waiting),
-                Step::Join(_) => self.join(settings, program.store())?,
-                Step::Upgrade(upgrade, membership) => go_on_upgrading(settings, upgrade, membership, program)?,
-            };
-            match next {
-                Next::Now(step) => self.step = step,
-                Next::Later(step, starting) => {
-                    self.step = step;
-                    return Ok(starting);
-                }
-                Next::Done(membership, position) => return Ok(Starting::Done(membership, position)),
+        match &mut self.step {
+            Step::CheckBookmark if is_accepted => self.after_bookmark(settings, calls, program.store()),
+            Step::CheckBookmark => Ok(Starting::Waiting),
+            Step::CheckBasis(votes) => {
+                let checked = check_basis(settings, votes);
+                self.is_store_in_question = checked.is_err();
+                let Some(basis) = checked? else { return Ok(Starting::Waiting) };
+                self.basis = basis;
+                self.step = Step::Join(AT_ONCE);
+                Ok(Starting::Worked)
             }
+            Step::Join(at) if clock::monotonic() < *at => Ok(Starting::Waiting),
+            Step::Join(_) => self.join(settings, program.store()),
+            Step::Upgrade(upgrade, membership) => {
+                Ok(match upgrade.turn(settings, &mut membership.cursors, program)? {
+                    Upgrading::Waiting => Starting::Waiting,
+                    Upgrading::Committed(0) => Starting::Worked,
+                    Upgrading::Committed(count) => Starting::Committed(count),
+                    Upgrading::Done(position) => self.end_upgrade(position),
+                })
+            }
+        }
+    }
+
+    fn end_upgrade(&mut self, position: VotePosition) -> Starting {
+        match std::mem::replace(&mut self.step, Step::Join(AT_ONCE)) {
+            Step::Upgrade(_, membership) => Starting::Done(membership, position),
+            _ => unreachable!("only an upgrade ends here"),
         }
     }
 
@@ -144,40 +159,27 @@ impl Start {
     }
 
     /// The next step checks the *basis*, the last decision that a commit rests on. A store without one joins at once.
-    fn after_bookmark(&mut self, settings: &Settings, store: &mut dyn Store) -> Result<Next, ServeError> {
-        self.basis = VotePosition::basis_in(&store.votes()?)?;
-        mutate!(StopBeyondCut => self.basis = Bookmark::START);
-        if self.basis == Bookmark::START {
-            return Ok(Next::Now(Step::Join(AT_ONCE)));
-        }
-        let votes = settings.connector.subscribe(votes::sequence_of(settings.options.service), self.basis)?;
-        Ok(Next::Now(Step::CheckBasis(Box::new(votes))))
-    }
-
-    /// R-KEEP-VOTES: checks that the cluster's history has the store's basis. `votes` is a subscription there.
-    fn check_basis(&mut self, settings: &Settings, mut votes: Box<Subscription>) -> Result<Next, ServeError> {
-        match votes.is_accepted() {
-            Ok(false) => return Ok(Next::Later(Step::CheckBasis(votes), Starting::Waiting)),
-            // An old decision may be past retention. It is in this history all the same.
-            Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
-            Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
-                settings.warn(format_args!(
-                    "this replica cannot start, because its store depends on a decision (order number {}) that the \
-                     cluster lost in a restore or rollback. The cluster still has the calls that were decided. Start \
-                     the replica from an older copy of the store, so that it applies those calls again",
-                    votes.bookmark().landmark.order
-                ));
-                return Err(error.into());
-            }
-            Err(error) => return Err(error.into()),
-        }
-        // This names the present instance. The servers remember only a few of its ancestors.
-        self.basis = votes.bookmark();
-        Ok(Next::Now(Step::Join(AT_ONCE)))
+    fn after_bookmark(
+        &mut self,
+        settings: &Settings,
+        calls: &Subscription,
+        store: &mut dyn Store,
+    ) -> Result<Starting, ServeError> {
+        let basis = VotePosition::basis_in(&store.votes()?)?;
+        mutate!(StopBeyondCut => let basis = Bookmark::START);
+        self.step = if basis == Bookmark::START {
+            Step::Join(AT_ONCE)
+        } else {
+            let votes = settings.connector.subscribe(votes::sequence_of(settings.options.service), basis)?;
+            Step::CheckBasis(Box::new(votes))
+        };
+        self.instance = calls.position().instance;
+        self.is_store_in_question = false;
+        Ok(Starting::Worked)
     }
 
     /// Tries once to add the cursors. Then the replica goes on, fails, or tries again later.
-    fn join(&mut self, settings: &Settings, store: &mut dyn Store) -> Result<Next, ServeError> {
+    fn join(&mut self, settings: &Settings, store: &mut dyn Store) -> Result<Starting, ServeError> {
         let stored = store.votes()?;
         let has_voted = !stored.trim().is_empty();
         let obstacle = match self.add_cursors(settings, store.bookmark()?, has_voted) {
@@ -187,11 +189,12 @@ impl Start {
                         // Only the basis has been checked. After a restore, later numbers may be other messages'.
                         let read = position.read.min(self.basis.position().seq);
                         mutate!(ReadFromBasis => let read = position.read);
-                        Next::Done(membership, VotePosition { read, basis: self.basis, ..position })
+                        Starting::Done(membership, VotePosition { read, basis: self.basis, ..position })
                     }
                     None => {
                         let upgrade = Upgrade::open(settings, self.instance, &membership.votes, store)?;
-                        Next::Now(Step::Upgrade(Box::new(upgrade), membership))
+                        self.step = Step::Upgrade(Box::new(upgrade), membership);
+                        Starting::Worked
                     }
                 });
             }
@@ -211,7 +214,8 @@ impl Start {
                 settings.cursor
             ));
         }
-        Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY)), Starting::Waiting))
+        self.step = Step::Join(now.plus(JOIN_EVERY));
+        Ok(Starting::Waiting)
     }
 
     /// Adds the replica's cursors on the calls and on the votes. Returns its membership, or why it may not vote.
@@ -237,25 +241,25 @@ impl Start {
     }
 }
 
-/// Whether the store is empty, and its program has asked for no particular instance.
-fn fits_any_history(settings: &Settings, store: &mut dyn Store) -> Result<bool, ServeError> {
-    Ok(settings.connector.instance == Instance::NONE && store.bookmark()? == Bookmark::START)
-}
-
-fn go_on_upgrading(
-    settings: &Settings,
-    mut upgrade: Box<Upgrade>,
-    membership: Box<Membership>,
-    program: &mut dyn Program,
-) -> Result<Next, ServeError> {
-    Ok(match upgrade.turn(settings, program) {
-        Ok(Upgrading::Done(position)) => Next::Done(membership, position),
-        Ok(Upgrading::Committed(count)) => Next::Later(Step::Upgrade(upgrade, membership), Starting::Committed(count)),
-        Ok(Upgrading::Waiting) => Next::Later(Step::Upgrade(upgrade, membership), Starting::Waiting),
-        // A restore voids what was read, but says nothing of the store.
-        Err(error) if error.is_loss() => Next::Later(Step::CheckBookmark, Starting::Waiting),
-        Err(error) => return Err(error),
-    })
+/// R-KEEP-VOTES: checks that the cluster's history has the store's basis. `votes` is a subscription there. Returns the
+/// basis once it is accepted.
+fn check_basis(settings: &Settings, votes: &mut Subscription) -> Result<Option<Bookmark>, ServeError> {
+    match votes.is_accepted() {
+        Ok(false) => Ok(None),
+        // An old decision may be past retention. It is in this history all the same. The bookmark now names the present
+        // instance, which matters since the servers remember only a few of its ancestors.
+        Ok(true) | Err(SubscriptionError::Gone { .. }) => Ok(Some(votes.bookmark())),
+        Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
+            settings.warn(format_args!(
+                "this replica cannot start, because its store depends on a decision (order number {}) that the cluster \
+                 lost in a restore or rollback. The cluster still has the calls that were decided. Start the replica \
+                 from an older copy of the store, so that it applies those calls again",
+                votes.bookmark().landmark.order
+            ));
+            Err(error.into())
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Whether the error may be temporary, so that another attempt is worthwhile.

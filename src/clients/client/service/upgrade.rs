@@ -9,24 +9,19 @@ use std::os::fd::AsFd as _;
 use ordain_os::{clock, poll};
 use ordain_service::old_votes::{Checkpoint, Followed, Follower, Found, OldPosition, OldVeto, Search};
 use ordain_service::{Program, Store, VotePosition};
-use ordain_session::sans_io::Ask;
-use ordain_types::{Instance, LocalTime, NodeId, ParticipantSeq, Participants, Span};
+use ordain_types::{Instance, LocalTime, ParticipantSeq, Participants, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::voting::Message;
 
+use super::cursors::Cursors;
 use super::decisions::read_retained;
 use super::error::ServeError;
+use super::sender::{Fate, Sender};
 use super::settings::Settings;
-use super::voter::random_id;
 use crate::subscription::batch::Batch;
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
 use crate::subscription::error::SubscriptionError;
-use crate::tx_host::client::Client;
-use crate::tx_host::error::OrderError;
-use crate::tx_host::options::Options;
-use crate::tx_host::send_error::SendError;
-use crate::warnings::Warnings;
 
 /// The most calls or messages that are taken at once, and the time after which a batch gets no further call.
 const BATCH_MAX: usize = 1_000;
@@ -63,7 +58,9 @@ pub(super) struct Upgrade {
     stored: OldPosition,
     cursor: BacklogState,
     votes: Subscription,
-    sender: Sender,
+    outbox: Outbox,
+    /// The messages from which it has begun have left retention, since no cursor has kept them.
+    has_lost_votes: bool,
 }
 
 impl Upgrade {
@@ -82,21 +79,40 @@ impl Upgrade {
             stored,
             cursor: *votes,
             votes: read_retained(&settings.connector_to(instance), votes.id, after)?,
-            sender: Sender::open(settings, instance, votes)?,
+            outbox: Outbox::new(Sender::open(settings, instance, votes.id)?),
+            has_lost_votes: false,
         })
     }
 
+    /// Whether it cannot go on from what it has read. A new search tells what the store still needs.
+    pub(super) fn is_outdated(&self) -> bool {
+        let has_other_history = |subscription: &Subscription| subscription.position().instance != self.instance;
+        self.has_lost_votes
+            || self.outbox.sender.has_lost_history
+            || has_other_history(&self.votes)
+            || matches!(&self.step, Step::Follow { calls, .. } if has_other_history(calls))
+    }
+
     /// Goes as far as it can without waiting, but commits at most one batch.
-    pub(super) fn turn(&mut self, settings: &Settings, program: &mut dyn Program) -> Result<Upgrading, ServeError> {
+    pub(super) fn turn(
+        &mut self,
+        settings: &Settings,
+        cursors: &mut Cursors,
+        program: &mut dyn Program,
+    ) -> Result<Upgrading, ServeError> {
         self.search(settings)?;
         self.recall(settings)?;
         // The caller must hear of a commit, so nothing that could fail follows it.
         if let Some(count) = self.follow(settings, program)? {
             return Ok(Upgrading::Committed(count));
         }
-        self.sender.drive(settings)?;
+        let now = clock::monotonic();
+        self.outbox.drive(settings, now)?;
+        if matches!(self.outbox.sender.last_fate, Some(Fate::TooLong | Fate::NoRoom)) {
+            cursors.raise_quota_of_votes(now)?;
+        }
         Ok(match self.step {
-            Step::Flush(position) if self.sender.outbox.is_empty() => Upgrading::Done(position),
+            Step::Flush(position) if self.outbox.messages.is_empty() => Upgrading::Done(position),
             _ => Upgrading::Waiting,
         })
     }
@@ -111,7 +127,7 @@ impl Upgrade {
                 **search = Search::new(settings.options.service, self.stored, start, self.cursor.last);
                 self.votes = read_retained(&settings.connector_to(self.instance), self.cursor.id, start)?;
             }
-            Found::AsksLedger => self.sender.say_hello(),
+            Found::AsksLedger => self.outbox.say_hello(),
             Found::Start(checkpoint) => self.begin_at(settings, checkpoint)?,
             Found::Upgraded(position) => self.step = Step::Flush(position),
         }
@@ -151,18 +167,18 @@ impl Upgrade {
         let (applied, read) = follower.needs_after();
         calls.acknowledge(Position::new(self.instance, applied).into())?;
         // Until the ledger has skipped their calls, the old votes are freed only to make room.
-        if self.sender.is_full {
+        if self.outbox.has_lacked_room {
             self.votes.acknowledge(Position::new(self.instance, read).into())?;
         }
         if follower.wants_messages() {
             if self.votes.position().seq >= self.cursor.last {
-                self.sender.say_hello();
+                self.outbox.say_hello();
             }
             match take(&mut self.votes, self.instance) {
                 Ok(messages) => follower.add_messages(&messages),
-                // No cursor has kept the messages from which it has begun. A new search tells whether it needs them.
                 Err(SubscriptionError::Gone { .. }) => {
-                    *self = Self::open(settings, self.instance, &self.cursor, program.store())?;
+                    mutate!(RepeatStart => return Err(ServeError::VotesGone));
+                    self.has_lost_votes = true;
                     return Ok(None);
                 }
                 Err(error) => return Err(error.into()),
@@ -174,7 +190,7 @@ impl Upgrade {
         let until = clock::monotonic().plus(BATCH_TIME);
         let followed = follower.step(program, &|| clock::monotonic() < until);
         for veto in follower.take_vetoes() {
-            self.sender.veto(&veto);
+            self.outbox.veto(&veto);
         }
         match followed.map_err(|stop| ServeError::of_stop(stop, settings))? {
             Followed::Committed(count) => return Ok(Some(count)),
@@ -202,21 +218,20 @@ impl Upgrade {
         };
         if !(wants_messages && self.votes.is_ready()) {
             let calls = calls.unwrap_or(&self.votes);
-            let until = until.min(self.votes.due()).min(calls.due()).min(self.sender.due());
-            poll::any_readable([self.votes.as_fd(), calls.as_fd(), self.sender.client.as_fd()], until)?;
+            let until = until.min(self.votes.due()).min(calls.due()).min(self.outbox.due());
+            poll::any_readable([self.votes.as_fd(), calls.as_fd(), self.outbox.sender.as_fd()], until)?;
         }
         Ok(())
     }
 }
 
-/// Whatever follows sends the acknowledgements and messages again.
+/// Whatever follows sends the acknowledgements again.
 impl Drop for Upgrade {
     fn drop(&mut self) {
         self.votes.abandon();
         if let Step::Follow { calls, .. } = &mut self.step {
             calls.abandon();
         }
-        drop(self.sender.client.drain(Span::default()));
     }
 }
 
@@ -229,41 +244,27 @@ fn take(subscription: &mut Subscription, instance: Instance) -> Result<Batch, Su
     }
 }
 
-/// Gets messages into the vote sequence, one after the other.
+/// Sends messages one after the other, and each until it has its place.
 #[derive(Debug)]
-struct Sender {
-    client: Client,
-    instance: Instance,
-    sequence: NodeId,
-    /// A message stays here until it has its place.
-    outbox: VecDeque<Vec<u8>>,
+struct Outbox {
+    sender: Sender,
+    messages: VecDeque<Vec<u8>>,
     has_said_hello: bool,
     /// When to send the first of them; never while that is in flight.
     send_at: LocalTime,
-    refused_since: Option<LocalTime>,
-    warnings: Warnings,
-    /// A message was refused, since the votes fill their backlog.
-    is_full: bool,
+    /// The votes have filled their backlog.
+    has_lacked_room: bool,
 }
 
-impl Sender {
-    fn open(settings: &Settings, instance: Instance, votes: &BacklogState) -> Result<Self, ServeError> {
-        let connector = settings.connector_to(instance);
-        let options = Options { in_flight_max: 16, ..Options::default() };
-        let mut client = connector.client(options).map_err(|error| ServeError::Vote(OrderError::from(error).into()))?;
-        // A veto names its call by number, which a restore may give to another call.
-        client.tie_to_history();
-        Ok(Self {
-            client,
-            instance,
-            sequence: votes.id,
-            outbox: VecDeque::new(),
+impl Outbox {
+    fn new(sender: Sender) -> Self {
+        Self {
+            sender,
+            messages: VecDeque::new(),
             has_said_hello: false,
             send_at: LocalTime::default(),
-            refused_since: None,
-            warnings: connector.warnings,
-            is_full: false,
-        })
+            has_lacked_room: false,
+        }
     }
 
     fn say_hello(&mut self) {
@@ -282,52 +283,41 @@ impl Sender {
     fn add(&mut self, message: Message<'_>) {
         let mut bytes = Vec::new();
         message.write(&mut bytes);
-        self.outbox.push_back(bytes);
+        self.messages.push_back(bytes);
     }
 
     fn due(&self) -> LocalTime {
-        let can_send = !self.outbox.is_empty() && self.client.instance() == self.instance;
-        self.client.deadline().min(if can_send { self.send_at } else { LocalTime::NEVER })
+        let can_send = !self.messages.is_empty() && self.sender.is_ready();
+        self.sender.due().min(if can_send { self.send_at } else { LocalTime::NEVER })
     }
 
     /// Handles the answer to the message in flight, and sends the next one if that is due.
-    fn drive(&mut self, settings: &Settings) -> Result<(), ServeError> {
-        self.client.drive()?;
-        let now = clock::monotonic();
-        match self.client.next_sent().map(|sent| sent.result) {
-            Some(Ok(_)) => {
-                self.outbox.pop_front();
-                self.send_at = now;
-                self.refused_since = None;
-            }
-            Some(Err(error)) => self.on_failure(error, settings, now)?,
-            None => {}
-        }
-        if let Some(message) = self.outbox.front()
+    fn drive(&mut self, settings: &Settings, now: LocalTime) -> Result<(), ServeError> {
+        let answered = self.sender.drive(settings, now);
+        self.on_answer(answered, now)?;
+        if let Some(message) = self.messages.front()
             && now >= self.send_at
-            && self.client.instance() == self.instance
+            && self.sender.is_ready()
         {
             self.send_at = LocalTime::NEVER;
-            let ask = Ask { tx: random_id(), participants: &[self.sequence], depth: 0, user: 0 };
-            if let Err(error) = self.client.try_send(&ask, message) {
-                self.on_failure(error, settings, now)?;
-            }
-            self.client.flush();
+            let answered = self.sender.send(settings, message, now);
+            self.on_answer(answered, now)?;
         }
         Ok(())
     }
 
-    /// After a restore the message fails again and again, until the start hears of that restore and begins anew.
-    fn on_failure(&mut self, error: SendError, settings: &Settings, now: LocalTime) -> Result<(), ServeError> {
-        if matches!(error, SendError::Forbidden | SendError::OtherRole(_) | SendError::RolesFull) {
-            return Err(ServeError::Vote(error));
+    fn on_answer(&mut self, answered: Result<Option<Fate>, ServeError>, now: LocalTime) -> Result<(), ServeError> {
+        match answered {
+            Ok(None) => {}
+            Ok(Some(Fate::Ordered)) => {
+                self.messages.pop_front();
+                self.send_at = now;
+            }
+            // The program may poll again after an error, once the operator has granted a right.
+            Ok(Some(_)) | Err(ServeError::Vote(_)) => self.send_at = now.plus(RETRY_AFTER),
+            Err(_) => {}
         }
-        self.send_at = now.plus(RETRY_AFTER);
-        self.is_full |= matches!(error, SendError::Backlogged(id) if id == self.sequence);
-        let since = *self.refused_since.get_or_insert(now);
-        if self.warnings.is_due(now.since(since)) {
-            settings.warn(format_args!("waiting to start, because the replica cannot vote yet: {error}"));
-        }
-        Ok(())
+        self.has_lacked_room |= matches!(answered, Ok(Some(Fate::NoRoom)));
+        answered.map(drop)
     }
 }

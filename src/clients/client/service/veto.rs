@@ -9,7 +9,7 @@ use ordain_wire::data::voting::{Decision, Message, Note};
 
 use super::decisions::{FailCallError, find_decision, read_call, time_left};
 use super::error::ServeError;
-use super::voter::random_id;
+use super::sender::random_id;
 use crate::connector::Connector;
 use crate::query::registry::{Registry, RegistryError};
 use crate::subscription::batch::Transaction;
