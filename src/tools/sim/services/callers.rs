@@ -2,10 +2,12 @@
 use std::error::Error;
 
 use ordain_client::{
-    Ask, CallError, Client, Connector, FailCallError, Options, OutcomeError, Registry, WaitFor, split_results,
+    Ask, CallError, Client, Connector, CursorOptions, FailCallError, Options, OutcomeError, Registry, WaitFor,
+    split_results,
 };
 use ordain_os::poll;
 use ordain_types::{DATA_MAX, NodeId, ParticipantSeq, Span, TxId};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use ordain_wire::data::voting::{Message, VERDICT_MAX};
 
@@ -225,6 +227,13 @@ impl Caller {
         let mut message = Vec::new();
         Message::Observers(OBSERVER, OBSERVER).write(&mut message);
         self.say(&[OBSERVER], &message)
+    }
+
+    /// Adds a replica's cursor with a larger quota. If that fails, the replica's next stop repeats it.
+    pub(super) fn make_room(&self, cursor: CursorId, after: ParticipantSeq, quota: u64) -> Exit {
+        let mut registry = Registry::from(self.connector.reader(Span::secs(5))?);
+        drop(registry.add_cursor(cursor, CursorOptions::default().with_after(after).with_quota(quota)));
+        Ok(())
     }
 
     /// Removes the cursors of a shard that is not coming back. A failure only leaves them there.

@@ -3,10 +3,13 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use ordain_client::{Call, Connector, Difference, Failure, ServeError, SubscriptionError, Transaction};
-use ordain_types::{NodeId, OrderNo, Span};
+use ordain_client::{Call, Connector, Difference, Failure, RegistryError, ServeError, SubscriptionError, Transaction};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
+use ordain_wire::snapshot::CELL;
+use ordain_wire::transaction::transaction_len;
 
 use super::bank::{DECLINED, Kind, Transfer, failure_of};
 use super::coverage::Tried;
@@ -302,6 +305,21 @@ impl World {
         self.count(if source == index { Tried::EmptyStore } else { Tried::Copy });
     }
 
+    /// I53: calls that were ordered while their shard had no cursor may exceed its quota. Only the operator may decide
+    /// to spend more of the servers' memory on them.
+    fn make_room(&mut self, index: usize, after: ParticipantSeq, error: &ServeError) -> Result<(), Broken> {
+        let ReplicaProcess { shard, cursor, .. } = self.replicas[index];
+        let calls = (1..).zip(self.cluster.sequence(shard)).filter(|(seq, _)| *seq > after.get());
+        let lengths = calls.map(|(_, call)| transaction_len(call.participants.len(), call.data.len()));
+        // Each cell of a backlog has a tag of four bytes.
+        let bytes: u64 = lengths.map(|len| (len.div_ceil(CELL - 4) * CELL) as u64).sum();
+        let exceeds_quota = self.plan.has_small_backlogs && bytes > QUOTA_MIN as u64;
+        hold!(exceeds_quota, "I53", "{cursor} stops without cause: {error}");
+        let operator = self.caller("responder");
+        self.add_program(move || operator.make_room(cursor, after, bytes + QUOTA_MIN as u64));
+        Ok(())
+    }
+
     /// I53: checks that the replica had a reason to stop, and does what its message says.
     fn on_stop(&mut self, index: usize, error: &ServeError) -> Result<(), Broken> {
         let trouble = self.plan.trouble;
@@ -347,6 +365,7 @@ impl World {
                 self.rebuild(index);
                 Tried::StopBeyondCut
             }
+            ServeError::Cursor(RegistryError::Gone(after)) => return self.make_room(index, *after, error),
             _ => return Err(Broken { rule: "I53", what: format!("{cursor} stops without cause: {error}") }),
         };
         self.count(tried);

@@ -14,7 +14,7 @@ use crate::services::callers::UNAVAILABLE;
 use crate::services::coverage::Tried;
 use crate::services::database::Connection;
 use crate::services::log::FreezePoint;
-use crate::services::plan::{OBSERVER, Plan, Retention, Trouble};
+use crate::services::plan::{OBSERVER, Plan, Retention, Speculation, Trouble};
 use crate::services::replicas::{Function, sound, transfer_of};
 use crate::services::world::World;
 
@@ -306,5 +306,38 @@ fn a_store_that_is_slow_to_begin_a_batch_keeps_its_batches_large() {
         world.run_until("the commits", |world| rows(world, 0) == 30)?;
         assert!(world.log.borrow().freezes <= 3);
         world.finish()
+    });
+}
+
+#[test]
+fn a_replica_raises_the_quota_of_its_votes_for_a_long_verdict() {
+    assert_needed(Plan { has_small_backlogs: true, ..calm_plan(2, 1) }, Fix::RaiseVoteQuota, "no room", |world| {
+        let gives: Function = |_, call| call.give_verdict(&[7; 8_192]).map(|()| Vec::new());
+        let reads: Function = |_, call| Ok(call.verdict_of(SHARD)?.len().to_string().into());
+        start_with(world, &[gives, reads])?;
+        send(world, 1, &[SHARD, OTHER])?;
+        wait_ms(world, 200)?;
+        hold!(world.have_calls_ended(), "stuck", "the verdict finds no room");
+        assert_eq!(world.replicas[1].disk.borrow().rows[0].outcome.as_deref(), Ok("8192"));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_replica_that_does_not_speculate_reads_no_hinted_verdict() {
+    assert_needed(Plan { speculation: Speculation::None, ..calm_plan(3, 1) }, Fix::IgnoreHints, "a hint", |world| {
+        let stops_at_verdict: Function = |_, call| {
+            call.verdict_of(SHARD)?;
+            Err(Failure::Store("the verdict has come".into()))
+        };
+        start_with(world, &[gives_batch_size, stops_at_verdict, sound])?;
+        // The ledger tells the verdict only once all shards have voted.
+        pause(world, 2);
+        let shards = world.plan.shard_ids();
+        send(world, 1, &shards)?;
+        wait_ms(world, 50)?;
+        hold!(!has_stopped(world, 1), "R-ASSUME", "the function has read a hint");
+        resume(world, 2);
+        world.run_until("the verdict", |world| has_stopped(world, 1))
     });
 }

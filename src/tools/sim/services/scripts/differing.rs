@@ -14,7 +14,7 @@ use crate::services::bank::Kind;
 use crate::services::database::Connection;
 use crate::services::plan::{Plan, Retention, Trouble};
 use crate::services::replicas::{Function, RAISED, sound};
-use crate::services::world::World;
+use crate::services::world::{SPEED, World};
 
 /// The words with which a replica stops if its checksum differs.
 const DIFFERS: &str = "differs";
@@ -131,9 +131,31 @@ fn a_replica_that_a_peers_decline_overrules_reports_it_and_goes_on() {
             wait_ms(world, 2_000)?;
             let marker = world.cluster.ledger().unwrap().backlog(votes::stopped_cursor(world.replicas[1].cursor));
             assert!(marker.is_some_and(|marker| marker.acked == marker.last), "the report holds a backlog");
-            Ok(())
+            let report = votes::stopped_cursor(world.replicas[1].cursor);
+            let is_reported = |world: &World| world.cluster.ledger().unwrap().backlog(report).is_some();
+            wait_ms(world, 50_000 / SPEED - 2_000)?;
+            assert!(is_reported(world), "the report stays for a minute");
+            world.run_until("the report to be withdrawn", |world| !is_reported(world))
         });
     }
+}
+
+#[test]
+fn a_reworded_decline_stops_a_replica_with_the_way_to_go_on() {
+    assert_needed(calm_plan(1, 2), Fix::CompareDigests, "goes on", |world| {
+        let declines: Function = |_, _| Err(Failure::Declined("no".to_owned()));
+        let reworded: Function = |_, _| Err(Failure::Declined("in other words".to_owned()));
+        start_with(world, &[declines, reworded])?;
+        pause(world, 1);
+        assert!(call(world, Kind::Sound, &[SHARD])?.is_err());
+        let order = world.cluster.sequence(SHARD).last().expect("a call was ordered").order;
+        expect_stop(world, 1, "a reworded decline")?;
+        assert!(world.replicas[1].last_stop.as_ref().unwrap().contains(&format!("`trust_through` set to {order},")));
+
+        world.replicas[1].trust_through = order;
+        resume(world, 1);
+        world.run_until("the replica to go on", World::is_settled)
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod deciding;
 mod differing;
 mod doubts;
 mod restores;
+mod starts;
 pub(super) mod steps;
 mod upgrades;
 

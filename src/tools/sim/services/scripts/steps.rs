@@ -59,7 +59,7 @@ pub(super) fn order(world: &mut World, transfer: Transfer) -> Result<(), Broken>
     world.run_until("the call to be ordered", |world| world.cluster.sequence(shard).count() > before)
 }
 
-pub(super) fn order_new(world: &mut World, kind: Kind, participants: &[NodeId]) -> Result<(), Broken> {
+pub(in crate::services) fn order_new(world: &mut World, kind: Kind, participants: &[NodeId]) -> Result<(), Broken> {
     let transfer = transfer(world, kind, participants);
     order(world, transfer)
 }
@@ -111,7 +111,7 @@ pub(super) fn pause(world: &mut World, replica: usize) {
 }
 
 /// Ends a replica's pause, or starts it again.
-pub(super) fn resume(world: &mut World, replica: usize) {
+pub(in crate::services) fn resume(world: &mut World, replica: usize) {
     world.replicas[replica].last_stop = None;
     world.replicas[replica].process.resume(world.cluster.now);
 }
@@ -143,7 +143,7 @@ pub(super) fn freeze_in(world: &mut World, place: FreezePoint) -> Result<(), Bro
     Ok(())
 }
 
-pub(super) fn restore_from(world: &mut World, backup: Memory) -> Result<(), Broken> {
+pub(in crate::services) fn restore_from(world: &mut World, backup: Memory) -> Result<(), Broken> {
     let restore = world.restore_servers(backup, None)?;
     world.continue_after(restore)
 }

@@ -114,3 +114,13 @@ fn a_store_that_has_applied_a_call_which_fails_after_the_upgrade_stops() {
         expect_stop(world, 1, "applied")
     });
 }
+
+#[test]
+fn an_empty_store_gets_past_a_first_call_that_raises_and_has_no_vote() {
+    assert_passes(calm_plan(1, 1), |world| {
+        world.await_servers()?;
+        let transfers = [Kind::Malformed, Kind::Sound].map(|kind| transfer(world, kind, &[SHARD]));
+        world.order_old_calls(&transfers, |index, _| index == 1)?;
+        world.finish()
+    });
+}
