@@ -261,9 +261,14 @@ impl Follower {
         while self.tally.decision(call) == Decision::Open && self.read_message() {}
         match self.tally.decision(call) {
             Decision::Open => {
-                // This rests on the absence of a vote, which only the hello makes certain.
-                self.last_read = self.end?;
-                Some(self.tally.last_decision(call))
+                let hello = self.end?;
+                let decision = self.tally.last_decision(call);
+                // Such a failure rests on the absence of a vote, which only the hello makes certain. No other commit
+                // does, so a restore that loses the hello need not void the store.
+                if decision != Decision::Open && !self.has_met_open_call {
+                    self.last_read = hello;
+                }
+                Some(decision)
             }
             decided => Some(decided),
         }

@@ -269,6 +269,20 @@ fn a_call_with_a_missing_vote_stays_open_at_both_shards() {
 }
 
 #[test]
+fn a_store_rests_on_the_hello_only_if_that_has_failed_one_of_its_calls() {
+    let basis_after = |vote: fn(&mut Order, u64)| {
+        let mut order = Order::default();
+        let [a, _] = [""; 2].map(|data| order.call(&[1, 2], data));
+        vote(&mut order, a);
+        let shard = upgraded(&mut order, 1);
+        assert_eq!(shard.records.len(), 1);
+        VotePosition::basis_in(&shard.votes).unwrap().position().seq.get()
+    };
+    assert_eq!(basis_after(|order, call| order.yes(&[1], call, call)), 1);
+    assert_eq!(basis_after(|order, call| order.no(&[2, 1], call, "no")), 2);
+}
+
+#[test]
 fn a_call_with_any_no_fails_at_all_shards() {
     let says_no: [fn(&mut Order, u64); 4] = [
         |order, call| order.no(&[1, 2, 3], call, "no"),

@@ -111,6 +111,17 @@ fn a_store_starts_although_a_restore_loses_the_calls_after_its_own() {
 }
 
 #[test]
+fn a_store_of_an_earlier_release_starts_although_a_restore_loses_its_hello() {
+    let prepare = |world: &mut World| {
+        let transfers = [Kind::Sound, Kind::Unwanted, Kind::Sound].map(|kind| transfer(world, kind, &[SHARD]));
+        world.order_old_calls(&transfers, |index, _| index < 2)?;
+        world.apply_old_calls(&[1], true)?;
+        back_up_and_send(world)
+    };
+    assert_start_survives(RESTORED, None, prepare, restore_from);
+}
+
+#[test]
 fn an_empty_store_starts_although_the_first_messages_of_its_votes_leave_retention() {
     let prepare = |world: &mut World| {
         // Its cursor passes the first hello, since there is no call to commit.
