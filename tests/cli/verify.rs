@@ -626,11 +626,16 @@ fn command_says_in_one_line_that_there_are_two_orders() {
     let named =
         "instance 000000000000004d (before), instance 000000000000004e (after). Verify each instance separately\n";
     assert!(text.ends_with(named) && text.lines().count() == 1, "{text}");
-    let both = command(&[before, after].concat(), &["run.trace"]);
+    let both = command(&[&before[..], &after[..]].concat(), &["run.trace"]);
     let text = String::from_utf8_lossy(&both.stdout);
     assert_eq!(both.status.code(), Some(1));
     let advice = ". To extract the lines of one instance, run `grep 000000000000004d run.trace`\n";
     assert!(text.ends_with(advice), "{text}");
+
+    let name = "-a;b\nc";
+    let odd = [Trace::of(name, &before), Trace::of(name, &after)];
+    let text = ordain_cli::verify::text(&check(&odd, Options::default()).unwrap());
+    assert!(text.ends_with("4d \"$(printf -- './-a;b\\nc')\"`\n") && text.lines().count() == 1, "{text}");
 }
 
 /// `jq` 1.6 and JavaScript round timestamps, which exceed 2^53: in binary, and again when they print them.

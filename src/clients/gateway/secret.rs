@@ -31,7 +31,7 @@ pub enum SecretError {
     #[error(
         "{}: {fault}. To generate a new secret, run `(umask 077; head -c 24 /dev/urandom | base64 > {})`",
         path.display(),
-        ordain_types::shell::word(path.as_os_str().as_encoded_bytes())
+        ordain_os::shell::path(path)
     )]
     Invalid {
         /// The file.

@@ -119,10 +119,6 @@ pub enum KeyError {
     },
 }
 
-fn quoted(path: &Path) -> String {
-    ordain_types::shell::word(path.as_os_str().as_encoded_bytes())
-}
-
 impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -131,20 +127,20 @@ impl fmt::Display for KeyError {
                 "{}: no such key file; copy it from another host of the cluster. For a new cluster, create the key \
                  with `ordain keygen {}` and copy it to every host",
                 path.display(),
-                quoted(path)
+                ordain_os::shell::path(path)
             ),
             Self::MissingPrincipal(path) => write!(
                 f,
                 "{}: no such key file; create the key with `ordain keygen --client NAME --config FILE {}` on a host of \
                  the cluster",
                 path.display(),
-                quoted(path)
+                ordain_os::shell::path(path)
             ),
             Self::Exposed { path, mode } => write!(
                 f,
                 "{}: mode {mode:04o} gives other users access to the key; run `chmod 600 {}`. {SHARING}",
                 path.display(),
-                quoted(path)
+                ordain_os::shell::path(path)
             ),
             Self::Length { path, got } => write!(
                 f,

@@ -2,6 +2,7 @@
 //!
 //! - [`clock`] is the only reader of the system's clocks.
 //! - [`text`] reads the files that users save; `durable` writes a file atomically.
+//! - [`shell`] quotes a path for a command.
 //! - [`fork`] tells a process from its children.
 //! - [`net`] creates UDP sockets; `route` sets a datagram's source address, and whether it may be fragmented.
 //! - [`poll`] waits for descriptors without io_uring; [`resolver`] resolves host names.
@@ -19,5 +20,6 @@ pub mod resolver;
 #[cfg(target_os = "linux")]
 pub mod route;
 pub mod sandbox;
+pub mod shell;
 pub mod simulated;
 pub mod text;

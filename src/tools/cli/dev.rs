@@ -203,7 +203,7 @@ fn start_gateway(listener: TcpListener, cluster: Cluster, secret_file: &Path) ->
 
 /// Scripts that cut a path out of these lines expect quotes even around a plain one.
 fn in_quotes(path: &Path) -> String {
-    let word = out::quoted(path);
+    let word = ordain_os::shell::path(path);
     if word.contains('\'') { word } else { format!("'{word}'") }
 }
 

@@ -271,7 +271,7 @@ impl Report {
             (None, Some(_)) => "intact".to_owned(),
         };
         let rows = [
-            ("journal", Some(self.dir.clone())),
+            ("journal", Some(out::name(&self.dir))),
             (
                 "in use",
                 self.in_use.then(|| "a server has the journal open; stop that server for a complete check".to_owned()),

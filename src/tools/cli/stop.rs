@@ -129,7 +129,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!(
             "ordain: {when}, run this on the host of each server N: ordain new-instance --config {} --id N --yes \
              {instance}",
-            out::quoted(&path)
+            ordain_os::shell::path(&path)
         ));
     }
     if !problems.is_empty() {

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use ordain_client::trace;
 use ordain_hist::percentiles::grouped;
+use ordain_os::shell;
 use ordain_types::{Instance, OrderNo};
 use ordain_workload::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 use serde::Serialize;
@@ -177,7 +178,7 @@ fn text_among(report: &Report, others: Others) -> String {
         };
         text += &format!("records       {:>12}{note}\n", grouped(records));
     }
-    for trace in &report.rounded {
+    for trace in report.rounded.iter().map(out::name) {
         text += &format!(
             "timestamps    compared at lower precision, because another program (such as JavaScript, or `jq` before \
              1.7) rounded them in {trace}\n"
@@ -207,9 +208,9 @@ fn contradictions(report: &Report, others: Others) -> String {
     let mut text = String::new();
     let is_shown = |kind: Kind| !is_due_to_missing_trace(report, others, kind);
     for contradiction in report.contradictions.iter().filter(|contradiction| is_shown(contradiction.kind)) {
-        text += &format!("{}: {}\n", word(contradiction.kind), contradiction.what);
+        text += &format!("{}: {}\n", word(contradiction.kind), out::name(&contradiction.what));
         for line in &contradiction.lines {
-            text += &format!("    {line}\n");
+            text += &format!("    {}\n", out::name(line));
         }
     }
     for (kind, count) in
@@ -261,8 +262,10 @@ fn limits(report: &Report, others: Others) -> String {
 /// cause.
 fn several_orders(report: &Report) -> String {
     let traces = traces_by_instance(report);
-    let named: Vec<String> =
-        traces.iter().map(|(instance, traces)| format!("instance {instance} ({})", traces.join(", "))).collect();
+    let named: Vec<String> = traces
+        .iter()
+        .map(|(instance, traces)| format!("instance {instance} ({})", out::name(traces.join(", "))))
+        .collect();
     let mut text = format!(
         "order not verified: these traces come from {} instances, each with its own numbering: {}. Verify each \
          instance separately",
@@ -275,7 +278,7 @@ fn several_orders(report: &Report) -> String {
         .iter()
         .find(|(one, trace)| report.instances.iter().any(|(other, other_trace)| other != one && other_trace == trace));
     if let Some((instance, trace)) = in_one {
-        text += &format!(". To extract the lines of one instance, run `grep {instance} {trace}`");
+        text += &format!(". To extract the lines of one instance, run `grep {instance} {}`", shell::path(trace));
     }
     text + "\n"
 }

@@ -1,6 +1,5 @@
-//! Finds, compares, syncs and quotes the paths that restores and backups are given.
+//! Finds, compares and syncs the paths that restores and backups are given.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -38,9 +37,4 @@ pub(crate) fn sync_found(path: &Path) -> io::Result<()> {
 /// Makes the names in a directory survive a power cut.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
-}
-
-/// A word of a command, as a shell takes it.
-pub(crate) fn quoted(word: &(impl AsRef<OsStr> + ?Sized)) -> String {
-    ordain_types::shell::word(word.as_ref().as_encoded_bytes())
 }

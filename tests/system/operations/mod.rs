@@ -3,6 +3,7 @@
 mod cluster_stop;
 mod config_check;
 mod containers;
+mod file_names;
 mod lifecycle;
 mod purge;
 mod queries;

@@ -51,14 +51,12 @@ pub fn make_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn quoted(path: &Path) -> String {
-    ordain_types::shell::word(path.as_os_str().as_encoded_bytes())
-}
-
 /// Adds owner, mode and fix to `error`, if it is a denied access to `path`, which everybody may read.
 #[must_use]
 pub fn explain_public(error: io::Error, path: &Path) -> io::Error {
-    explain(error, path, |at, found, _| format!("chmod {} {}", if found.is_dir() { "a+x" } else { "a+r" }, quoted(at)))
+    explain(error, path, |at, found, _| {
+        format!("chmod {} {}", if found.is_dir() { "a+x" } else { "a+r" }, ordain_os::shell::path(at))
+    })
 }
 
 /// Adds owner, mode and fix to `error`, if it is a denied access to `path`: the state directory `dir` or a file in it.
@@ -67,7 +65,7 @@ pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
     explain(error, path, |obstacle, found, user| {
         let is_inside = obstacle.starts_with(dir);
-        let obstacle = quoted(obstacle);
+        let obstacle = ordain_os::shell::path(obstacle);
         if is_inside && found.uid() == geteuid().as_raw() {
             format!("chmod u+rwX {obstacle}")
         } else if is_inside {
@@ -77,7 +75,7 @@ pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
             format!("chmod a+x {obstacle}")
         } else {
             // `dir` is missing, and this user may not create it.
-            format!("install -d -o {user} {}", quoted(dir))
+            format!("install -d -o {user} {}", ordain_os::shell::path(dir))
         }
     })
 }

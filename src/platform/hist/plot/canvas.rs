@@ -31,8 +31,12 @@ pub(super) fn height(lines: usize) -> u32 {
     u32::from(u16::try_from(lines).unwrap_or(u16::MAX)) * LINE
 }
 
-/// Replaces control characters, so that text from a file fits on one line of a plot or page.
+/// Replaces the characters that would make text from a file more than one line of text in a plot or page: control
+/// characters, those that XML forbids, and those that reverse the direction of what follows.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    let is_special = |c: char| {
+        c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    text.replace(is_special, " ")
 }

@@ -47,7 +47,7 @@ pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error
             Err(Error::no(format!(
                 "the source journal is incomplete or damaged, and so is the copy; for details, run `ordain journal \
                  check {}`",
-                out::quoted(from)
+                ordain_os::shell::path(from)
             )))
         }
     }

@@ -161,7 +161,7 @@ pub(crate) fn compare_with_exported(config: &Config) -> Result<(), Error> {
         "{SERVERS_VARIABLE} and {} list different servers, so it is unclear which cluster you mean. To use the \
          configuration, pass --config {}. To use the variable, pass --servers \"${SERVERS_VARIABLE}\"",
         config.path().display(),
-        out::quoted(&config.path())
+        ordain_os::shell::path(config.path())
     )))
 }
 

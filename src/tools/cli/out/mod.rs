@@ -122,6 +122,18 @@ fn write_stdout(text: &str) -> Result<(), Broken> {
     Ok(stdout.flush()?)
 }
 
+/// A file's name, or a line that has one, for a text of several lines. There, a line break in the name must
+/// not begin a line.
+pub(super) fn name(path: impl AsRef<Path>) -> String {
+    plain(&path.as_ref().to_string_lossy(), &[]).into_owned()
+}
+
+/// Text as it is written in HTML, on one line.
+pub(super) fn escaped(text: &str) -> String {
+    let line = ordain_hist::plot::plain(text);
+    line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
 /// A word of a command, as a shell takes it.
 pub(super) fn quoted(word: &(impl AsRef<OsStr> + ?Sized)) -> String {
     ordain_types::shell::word(word.as_ref().as_encoded_bytes())

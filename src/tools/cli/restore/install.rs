@@ -79,7 +79,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(format!(
             "{0}: this is a backup, which must be restored before it can be installed. Run `ordain restore {0} --out \
              FILE`, and then install FILE",
-            out::quoted(&args.file)
+            ordain_os::shell::path(&args.file)
         )));
     }
     let mut confirmed = args.confirmed.yes.clone();
@@ -117,7 +117,7 @@ pub(super) fn lines(installed: &[Installed], instance: Instance) -> String {
             }
             Step::Retire => format!("server {id} is retired on this host"),
         };
-        text.extend(moved.iter().map(|to| format!("; its old journal is in {}", to.display())));
+        text.extend(moved.iter().map(|to| format!("; its old journal is in {}", out::name(to))));
         text.push('\n');
     }
     text

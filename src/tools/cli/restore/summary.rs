@@ -14,7 +14,7 @@ pub(super) struct Summary<'a> {
 impl Summary<'_> {
     pub(super) fn table(&self) -> String {
         let ledger = self.plan.recovered.ledger();
-        let newest = self.plan.newest.display();
+        let newest = crate::out::name(&self.plan.newest);
         let rows = [
             ("original", Some(format!("instance {}", self.plan.recovered.instance()))),
             ("cut", Some(format!("number {}, the restore point, from {newest}", ledger.last_order()))),

@@ -22,7 +22,7 @@ use self::read::Directories;
 use crate::archives::Archives;
 use crate::backup::file::{self, Draft};
 use crate::error::{Error, misused};
-use crate::paths::{is_same_path, quoted};
+use crate::paths::is_same_path;
 use crate::rules::Request;
 use crate::rules::inherited::InheritedArchives;
 use crate::rules::install::Intent;
@@ -255,10 +255,10 @@ impl Restore<'_> {
     /// The command that installs a file, with this one's configuration.
     #[must_use]
     pub fn install_command(&self, file: &Path) -> String {
-        let config = quoted(self.site.config.path());
-        let mut command = format!("ordain install-successor {} --config {config}", quoted(file));
+        let config = ordain_os::shell::path(self.site.config.path());
+        let mut command = format!("ordain install-successor {} --config {config}", ordain_os::shell::path(file));
         for setting in self.overrides {
-            command += &format!(" --set {}", quoted(setting));
+            command += &format!(" --set {}", ordain_types::shell::word(setting.as_bytes()));
         }
         command
     }

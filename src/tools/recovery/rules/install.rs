@@ -25,7 +25,6 @@ use ordain_types::{Instance, ServerId, ServerSet, Span, majority_of, mutate};
 
 use super::request::Running;
 use crate::error::{Error, refused};
-use crate::paths::quoted;
 
 /// How long a first state may be installed from a file.
 const FILE_TTL: Span = Span::secs(3_600);
@@ -311,7 +310,7 @@ impl<S: Storage> Evidence<'_, S> {
     }
 
     fn refusal(&self, id: ServerId, objection: Objection) -> Error {
-        let file = quoted(self.file);
+        let file = ordain_os::shell::path(self.file);
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
