@@ -215,6 +215,16 @@ fn check_tells_every_fault_with_file_line_range_and_fix() {
     );
 }
 
+/// If each key cost a pass over the file or over the known keys, this would take many minutes.
+#[test]
+fn check_of_a_file_full_of_unknown_keys_names_the_first_ones() {
+    let dir = scratch();
+    let many: String = (0..90_000).map(|number| format!("k{number}=1\n")).collect();
+    fs::write(dir.path().join("many.toml"), format!("{}=1\n{many}", "k".repeat(100_000))).unwrap();
+    let run = ordain(dir.path(), &["config", "check", "many.toml"]);
+    assert!(run.status == 2 && run.err.contains("many.toml:50: unknown key `k48`") && !run.err.contains("`k49`"));
+}
+
 #[test]
 fn frames_that_are_too_small_for_the_longest_data_are_enlarged() {
     let dir = cluster();

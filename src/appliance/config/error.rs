@@ -261,8 +261,13 @@ pub struct Faults(Vec<ConfigFault>);
 impl Faults {
     /// Adds a fault, up to [`FAULTS_MAX`].
     pub fn push(&mut self, fault: ConfigFault) {
+        self.push_with(|| fault);
+    }
+
+    /// The same for a fault that takes time to describe, which is only spent if the fault is kept.
+    pub(crate) fn push_with(&mut self, describe: impl FnOnce() -> ConfigFault) {
         if self.0.len() < FAULTS_MAX {
-            self.0.push(fault);
+            self.0.push(describe());
         }
     }
 

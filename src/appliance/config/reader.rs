@@ -24,6 +24,8 @@ struct Written {
 struct Reader<'t> {
     path: &'t Path,
     text: &'t str,
+    /// The offset of each line feed in `text`.
+    line_ends: Vec<usize>,
     faults: Faults,
     written: Vec<Written>,
     servers: ServerRows,
@@ -58,7 +60,8 @@ pub(crate) fn read_overrides(overrides: &[String]) -> Result<Settings, Faults> {
 
 impl<'t> Reader<'t> {
     fn new(path: &'t Path, text: &'t str) -> Self {
-        Self { path, text, faults: Faults::default(), written: Vec::new(), servers: ServerRows::default() }
+        let line_ends = text.match_indices('\n').map(|(offset, _)| offset).collect();
+        Self { path, text, line_ends, faults: Faults::default(), written: Vec::new(), servers: ServerRows::default() }
     }
 
     fn syntax_fault(&self, error: &toml::de::Error) -> ConfigFault {
@@ -93,9 +96,12 @@ impl<'t> Reader<'t> {
     fn section(&mut self, name: &str, offset: usize, section: &DeTable<'_>) {
         let sections = || SETTINGS.iter().map(|setting| setting.section).filter(|section| !section.is_empty());
         if !sections().any(|section| section == name) {
+            let place = self.source_at(offset);
             let offered = documented().map(|setting| setting.section).filter(|section| !section.is_empty());
-            let nearest = nearest(name, offered.chain(["server"])).map(str::to_owned);
-            self.faults.push(ConfigFault::UnknownKey { place: self.source_at(offset), key: name.to_owned(), nearest });
+            self.faults.push_with(|| {
+                let nearest = nearest(name, offered.chain(["server"])).map(str::to_owned);
+                ConfigFault::UnknownKey { place, key: name.to_owned(), nearest }
+            });
             return;
         }
         let mut entries: Vec<_> = section.iter().collect();
@@ -114,7 +120,7 @@ impl<'t> Reader<'t> {
         let place = self.source_at(offset);
         match (scalar(value), find(key)) {
             (Some(text), _) => self.written.push(Written { key: key.to_owned(), text, place }),
-            (None, None) => self.faults.push(unknown(key, place)),
+            (None, None) => self.faults.push_with(|| unknown(key, place)),
             (None, Some((_, setting))) => {
                 let expected = setting.kind.allowed();
                 self.faults.push(ConfigFault::Shape { place, key: key.to_owned(), found: value.type_str(), expected });
@@ -190,7 +196,7 @@ impl<'t> Reader<'t> {
                 continue;
             }
             let Some((index, setting)) = find(&key) else {
-                self.faults.push(unknown(&key, place));
+                self.faults.push_with(|| unknown(&key, place));
                 continue;
             };
             let value = match setting.kind.read_like(&text, setting.default) {
@@ -218,8 +224,7 @@ impl<'t> Reader<'t> {
     }
 
     fn source_at(&self, offset: usize) -> ValueSource {
-        let before = self.text.as_bytes().iter().take(offset);
-        ValueSource::Line(self.path.to_owned(), 1 + before.filter(|byte| **byte == b'\n').count())
+        ValueSource::Line(self.path.to_owned(), 1 + self.line_ends.partition_point(|end| *end < offset))
     }
 }
 

@@ -652,6 +652,11 @@ pub fn find(key: &str) -> Option<(usize, &'static Setting)> {
 /// The known key or section most similar to `key`, if one is close enough.
 #[must_use]
 pub fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+    // No known key is half as long as this, and comparing takes time in proportion to the length.
+    const LEN_MAX: usize = 100;
+    if key.len() > LEN_MAX {
+        return None;
+    }
     let name = |key: &str| key.rsplit('.').next().map(str::to_owned);
     let section = |key: &str| key.rsplit_once('.').map(|(section, _)| section.to_owned());
     let switch = key.strip_suffix(".enabled").map(|section| format!("{section}.on"));

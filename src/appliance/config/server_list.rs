@@ -145,8 +145,10 @@ impl ServerRows {
         for ServerKey { name, text, place } in keys {
             let full = format!("server.{name}");
             let Some((index, (_, kind))) = KEYS.iter().enumerate().find(|(_, (key, _))| *key == name) else {
-                let nearest = nearest(&name, KEYS.iter().map(|(key, _)| *key)).map(|key| format!("server.{key}"));
-                faults.push(ConfigFault::UnknownKey { place, key: full, nearest });
+                faults.push_with(|| {
+                    let nearest = nearest(&name, KEYS.iter().map(|(key, _)| *key)).map(|key| format!("server.{key}"));
+                    ConfigFault::UnknownKey { place, key: full, nearest }
+                });
                 continue;
             };
             let fault = match text {
