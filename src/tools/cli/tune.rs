@@ -172,7 +172,7 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
             let only = if stages.is_empty() { String::new() } else { format!(" --stage {}", stages.join(",")) };
             let needs_hands = found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::ByHand));
             let fix = if needs_hands { "Some settings must be fixed by hand. Fix the rest" } else { "Fix them all" };
-            out::note(format_args!("{fix} with: ordain tune apply {}{only}", profile.name));
+            out::note(format_args!("{fix} with: ordain tune apply {}{only}", ordain_os::shell::path(&profile.name)));
         }
     }
     Ok(if short == 0 { Status::Done } else { Status::No }.into())
@@ -292,13 +292,11 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
     for stage in STAGES.into_iter().filter(|stage| wanted.contains(*stage)) {
         // Check again for each stage: a device whose rings were changed may have other interrupts.
         let findings = look(host, profile)?;
-        for Finding { subject, is, want, verdict, .. } in findings.iter().filter(|found| found.stage == stage) {
+        let mut accepted = Vec::new();
+        for finding @ Finding { subject, is, verdict, .. } in findings.iter().filter(|found| found.stage == stage) {
             match verdict {
                 CheckOutcome::Short(knob, value) => match record.change(host, stage, knob, value)? {
-                    Ok(()) => {
-                        tally.set += 1;
-                        out::line(format_args!("{stage}: {subject} was {is}, is now {want}"))?;
-                    }
+                    Ok(()) => accepted.push(finding),
                     Err(cause) if is_managed(subject, &cause) => {
                         record.managed.insert(subject.clone());
                         out::line(format_args!(
@@ -315,9 +313,29 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                 CheckOutcome::Good | CheckOutcome::Impossible(_) => {}
             }
         }
+        confirm(&accepted, &look(host, profile)?, &mut tally)?;
     }
     record.save(host)?;
     Ok(tally)
+}
+
+/// Reports the changes that the system has `accepted`, by what was found `afterwards`. A driver may accept a value, and
+/// then use another.
+fn confirm(accepted: &[&Finding], afterwards: &[Finding], tally: &mut Tally) -> Result<(), Error> {
+    for Finding { stage, subject, is, want, verdict, .. } in accepted {
+        match afterwards.iter().find(|found| found.verdict == *verdict) {
+            None => {
+                tally.set += 1;
+                out::line(format_args!("{stage}: {subject} was {is}, is now {want}"))?;
+            }
+            Some(still_short) => {
+                tally.refused += 1;
+                let [want, now] = [want, &still_short.is].map(|value| labelled(stage, value));
+                out::note(format_args!("ordain: {stage}: {subject} accepted the value `{want}`, but reports `{now}`"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether this is how the kernel refuses to move an interrupt that it manages; older ones say EIO.

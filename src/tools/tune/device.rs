@@ -106,16 +106,31 @@ pub fn coalescing(device: &str) -> io::Result<[u32; 2]> {
     Ok([words[USE_ADAPTIVE_RX_COALESCE], words[RX_COALESCE_USECS]])
 }
 
-/// Sets a device's interrupt coalescing.
+/// Sets a device's interrupt coalescing. After an error, a part of the change may be in effect.
 ///
 /// # Errors
 /// If the device refuses.
-pub fn set_coalescing(device: &str, [adaptive, us]: [u32; 2]) -> io::Result<()> {
-    let mut words = coalesce(device)?;
-    words[CMD] = ETHTOOL_SCOALESCE;
-    words[USE_ADAPTIVE_RX_COALESCE] = adaptive;
-    words[RX_COALESCE_USECS] = us;
-    request(device, SIOCETHTOOL, &mut words)
+pub fn set_coalescing(device: &str, wanted: [u32; 2]) -> io::Result<()> {
+    coalesce_in_steps(wanted, |word, value| {
+        let mut words = coalesce(device)?;
+        if words[word] == value {
+            return Ok(());
+        }
+        words[CMD] = ETHTOOL_SCOALESCE;
+        words[word] = value;
+        request(device, SIOCETHTOOL, &mut words)
+    })
+}
+
+/// Changes the mode and the delay in separate requests. `set` changes one word, unless that has the value already.
+///
+/// Intel's drivers i40e, ice and iavf refuse a new delay in a request that asks for the adaptive mode. Mellanox's mlx5
+/// accepts any request, but resets the delay to its default whenever the mode changes.
+fn coalesce_in_steps([adaptive, us]: [u32; 2], mut set: impl FnMut(usize, u32) -> io::Result<()>) -> io::Result<()> {
+    set(USE_ADAPTIVE_RX_COALESCE, 0)?;
+    set(RX_COALESCE_USECS, us)?;
+    set(USE_ADAPTIVE_RX_COALESCE, adaptive)?;
+    set(RX_COALESCE_USECS, us)
 }
 
 /// Whether the device can timestamp all received packets with its own clock.
@@ -151,4 +166,31 @@ pub fn stamps(device: &str) -> io::Result<[u32; 2]> {
 /// If the device refuses.
 pub fn set_stamps(device: &str, [sent, received]: [u32; 2]) -> io::Result<()> {
     request(device, SIOCSHWTSTAMP, &mut [0, sent, received])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state of a card after a request, or `None` if its driver refuses. States are the mode and the delay.
+    type Driver = fn([u32; 2], [u32; 2]) -> Option<[u32; 2]>;
+
+    #[test]
+    fn intel_and_mellanox_cards_get_from_any_coalescing_to_any_other() {
+        let intel: Driver = |[_, delay], asked| (asked[0] == 0 || asked[1] == delay).then_some(asked);
+        let mellanox: Driver = |[mode, _], asked| Some(if asked[0] == mode { asked } else { [asked[0], 16] });
+        let states = [[1, 50], [1, 8], [0, 0], [0, 20]];
+        for driver in [intel, mellanox] {
+            for (from, to) in states.into_iter().flat_map(|from| states.map(|to| (from, to))) {
+                let mut card = from;
+                let done = coalesce_in_steps(to, |word, value| {
+                    let mut asked = card;
+                    asked[usize::from(word == RX_COALESCE_USECS)] = value;
+                    card = driver(card, asked).ok_or(io::ErrorKind::InvalidInput)?;
+                    Ok(())
+                });
+                assert!(done.is_ok() && card == to, "{from:?} to {to:?}: {card:?}");
+            }
+        }
+    }
 }

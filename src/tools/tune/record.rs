@@ -29,7 +29,7 @@ pub struct Change {
 
 impl Change {
     /// Restores the old value, unless somebody else has set another one since.
-    fn undo(&self, host: &Host) -> io::Result<Undone> {
+    fn undo(&mut self, host: &Host) -> io::Result<Undone> {
         if host.has_lost(&self.knob) {
             return Ok(Undone::Foreign(None));
         }
@@ -41,7 +41,14 @@ impl Change {
         if now != self.set {
             return Ok(Undone::Foreign(now));
         }
-        host.set(&self.knob, self.before.as_deref())?;
+        let answer = host.set(&self.knob, self.before.as_deref());
+        // Whatever a failed attempt leaves behind is still our change, which the next revert must not take for foreign.
+        self.set = host.get(&self.knob)?;
+        answer?;
+        if self.set != self.before {
+            let now = self.set.as_deref().unwrap_or("absent");
+            return Err(io::Error::other(format!("the system accepted the old value, but now reports {now}")));
+        }
         Ok(Undone::Restored)
     }
 }
@@ -129,8 +136,8 @@ impl Record {
         Ok(host.set(&file, Some(&text))?)
     }
 
-    /// Saves a knob's old value, then sets it. The inner result says whether that worked; a failed change is not
-    /// recorded.
+    /// Saves a knob's old value, then sets it. The inner result says whether that worked; a failed change is
+    /// recorded only if it has had some effect.
     ///
     /// # Errors
     /// If the record cannot be saved. The knob is set only after its old value was saved.
@@ -144,16 +151,16 @@ impl Record {
         let index = earlier.unwrap_or(self.changes.len());
         // A knob that is set again keeps the value from before its first change.
         if earlier.is_none() {
-            self.changes.push(Change { stage: stage.to_owned(), knob: knob.clone(), before: now, set: None });
+            self.changes.push(Change { stage: stage.to_owned(), knob: knob.clone(), before: now.clone(), set: None });
         }
         self.changes[index].set = Some(to.to_owned());
         self.save(host)?;
         let answer = host.set(knob, Some(to));
-        if answer.is_ok() {
-            // Read the value back: the kernel may format it differently, or choose a nearby one.
-            self.changes[index].set = host.get(knob).unwrap_or_else(|_| Some(to.to_owned()));
-        } else {
-            self.changes = as_it_was;
+        // Read the value back: the kernel may format it differently, choose a nearby one, or fail halfway.
+        match host.get(knob) {
+            Ok(read) if answer.is_ok() || read != now => self.changes[index].set = read,
+            Err(_) if answer.is_ok() => {}
+            _ => self.changes = as_it_was,
         }
         self.save(host)?;
         Ok(answer)
@@ -174,12 +181,12 @@ impl Record {
             self.managed.clear();
         }
         for index in (0..self.changes.len()).rev() {
-            let change = self.changes[index].clone();
+            let change = &mut self.changes[index];
             if !wanted(&change.stage) {
                 continue;
             }
             let undone = change.undo(host).unwrap_or_else(Undone::Refused);
-            report(&change, &undone);
+            report(change, &undone);
             if !matches!(undone, Undone::Refused(_)) {
                 self.changes.remove(index);
                 self.save(host)?;

@@ -229,3 +229,22 @@ fn a_device_counts_while_its_link_comes_up_and_having_none_is_reported() {
         assert!(mock.tune("check --stage rings", 0).contains(reported), "{flags}");
     }
 }
+
+#[test]
+fn a_value_that_is_accepted_but_not_kept_counts_as_failed() {
+    let Some(mock) = Mock::with_four_cores() else { return };
+    mock.write("proc/sys/net/core/wmem_max", "212992");
+    symlink("/dev/null", mock.path("proc/sys/net/core/rmem_max")).unwrap();
+    let said = mock.tune("apply dedicated --stage buffers", 1);
+    assert!(said.contains("rmem_max accepted the value `16777216`, but reports"), "{said}");
+    assert!(said.contains("1 settings changed, 1 failed"), "{said}");
+}
+
+#[test]
+fn the_suggested_command_takes_the_name_of_a_profile_as_one_word() {
+    let Some(mock) = Mock::with_four_cores() else { return };
+    mock.write("proc/sys/net/core/wmem_max", "212992");
+    mock.write("a;$(b).toml", "socket_buffer = 16777216\n");
+    let said = mock.tune("check ./a;$(b).toml --stage buffers", 1);
+    assert!(said.contains("ordain tune apply './a;$(b).toml' --stage buffers"), "{said}");
+}

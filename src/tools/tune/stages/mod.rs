@@ -12,6 +12,7 @@ use super::processors::Processors;
 use super::profile::{Profile, ProfileError, show_list};
 
 mod interrupts;
+mod realtime;
 mod service;
 
 pub use interrupts::IRQBALANCE;
@@ -193,33 +194,6 @@ impl Checker<'_> {
         }
     }
 
-    /// Checks that the processor share of real-time threads is not limited.
-    fn check_realtime(&mut self) {
-        if !self.profile.fifo {
-            return;
-        }
-        let path = "/proc/sys/kernel/sched_rt_runtime_us";
-        // From Linux 6.12 on the limit holds only for kernels with RT_GROUP_SCHED.
-        if version(&self.kernel_release()) >= (6, 12) && !self.has_realtime_groups() {
-            return;
-        }
-        let effect = "without this tuning, busy real-time threads are paused for 50 ms every second";
-        self.check_kernel("realtime", path, "-1", |value| value == "-1", effect);
-    }
-
-    fn kernel_release(&self) -> String {
-        self.host.read("/proc/sys/kernel/osrelease").unwrap_or_default()
-    }
-
-    /// Whether the kernel allots real-time by control group, in which case a service gets none by default.
-    fn has_realtime_groups(&self) -> bool {
-        if self.host.has("/sys/fs/cgroup/cpu/cpu.rt_runtime_us") {
-            return true;
-        }
-        let config = self.host.get(&Knob::File(format!("/boot/config-{}", self.kernel_release()))).ok().flatten();
-        config.is_some_and(|config| config.contains("CONFIG_RT_GROUP_SCHED=y"))
-    }
-
     fn check_governor(&mut self) {
         let Some(want) = self.profile.governor.clone() else { return };
         let effect = "without this tuning, an idle processor wakes up at a low clock speed, so requests \
@@ -329,7 +303,7 @@ impl Checker<'_> {
         // The wanted pair is: adaptive coalescing off, and this delay.
         let read = device::coalescing(name).map(|now| (now, [0, us]));
         let effect = "without this tuning, the device delays received packets to coalesce interrupts";
-        let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
+        let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off; ethtool -C {name} rx-usecs {us}");
         self.check_device("coalescing", name, Knob::Coalescing(name.to_owned()), read, effect, fix);
     }
 
@@ -417,7 +391,7 @@ impl Checker<'_> {
                 its halt polling driver";
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
-        if self.profile.fifo && self.has_realtime_groups() {
+        if self.profile.fifo && self.can_disable_realtime_groups() {
             let effect = "without this tuning, the server may be denied real-time priority, because this kernel \
                 (built with RT_GROUP_SCHED) denies it to services that have their own cgroup";
             wanted.push(("rt_group_sched=0".to_owned(), effect));
@@ -470,12 +444,6 @@ impl Checker<'_> {
 const fn stamping([sent, _]: [u32; 2]) -> [u32; 2] {
     // 1 is `HWTSTAMP_FILTER_ALL`.
     [sent, 1]
-}
-
-/// The first two numbers of a kernel's release.
-fn version(release: &str) -> (u32, u32) {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -596,6 +564,35 @@ mod tests {
     }
 
     #[test]
+    fn each_kernel_is_asked_only_for_the_realtime_settings_that_it_has() {
+        const GROUPS: &str = "CONFIG_RT_GROUP_SCHED=y\n";
+        const GROUPS_OFF: &str = "CONFIG_RT_GROUP_SCHED=y\nCONFIG_RT_GROUP_SCHED_DEFAULT_DISABLED=y\n";
+        const LIMIT: &str = "/proc/sys/kernel/sched_rt_runtime_us";
+        const FAIR: [&str; 2] =
+            ["/sys/kernel/debug/sched/fair_server/cpu2/runtime", "/sys/kernel/debug/sched/fair_server/cpu3/runtime"];
+        for (release, config, has_debugfs, expected) in [
+            ("6.1.0", GROUPS, false, &[LIMIT][..]),
+            ("6.12.3", GROUPS, true, &[LIMIT, FAIR[0], FAIR[1]]),
+            ("6.12.3", "# no groups\n", true, &FAIR),
+            ("6.12.3", "", false, &[LIMIT, "the fair server"]),
+            ("6.16.0", GROUPS, true, &[LIMIT, FAIR[0], FAIR[1], "rt_group_sched=0"]),
+            ("6.16.0", GROUPS_OFF, true, &[LIMIT, FAIR[0], FAIR[1]]),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let config_path = format!("boot/config-{release}");
+            let mut files = vec![("proc/sys/kernel/osrelease", release), (&config_path, config)];
+            if has_debugfs {
+                files.extend(FAIR.map(|path| (&path[1..], "50000000\n")));
+            }
+            let found = look(&host(dir.path(), &files), &Profile::find("dedicated").unwrap()).unwrap();
+            let about_realtime =
+                found.iter().filter(|finding| finding.stage == "realtime" || finding.subject.starts_with("rt_"));
+            let subjects: Vec<&str> = about_realtime.map(|finding| finding.subject.as_str()).collect();
+            assert_eq!(subjects, expected, "{release} {config}");
+        }
+    }
+
+    #[test]
     fn a_device_is_asked_to_stamp_only_what_it_receives() {
         assert_eq!([[0, 0], [0, 1], [1, 12], [2, 0]].map(stamping), [[0, 1], [0, 1], [1, 1], [2, 1]]);
     }
@@ -634,7 +631,6 @@ mod tests {
             if let Some(CheckOutcome::Impossible(why)) = found { why } else { String::new() }
         };
         assert!(reason("governor").contains("hypervisor") && reason("boot").contains("2 processors"), "{found:?}");
-        assert!(!found.iter().any(|finding| finding.stage == "realtime"), "from Linux 6.12 on there is no such limit");
         assert!(!found.iter().any(|finding| finding.stage == "interrupts"), "no processor is kept free of them");
     }
 }
