@@ -595,3 +595,35 @@ fn nothing_arrives_in_clear_past_a_policy() {
         worker.settle(&covered);
     });
 }
+
+/// A device that leaves its namespace and returns keeps its XDP program, but loses its AF_XDP sockets. Like a driver
+/// that cannot redirect, it then drops whatever the program redirects.
+#[test]
+fn af_xdp_is_given_up_if_redirected_datagrams_do_not_arrive() {
+    on_host(1, |links, host| {
+        let mut worker = open(host, Path::AfXdp, &[V4]);
+        worker.settle(&peer(V4));
+        let elsewhere = Host::make(links, 2, 1).unwrap();
+        // The device must keep its index, or the program would pass all its frames.
+        elsewhere.sh("ip link del eth0").unwrap();
+        host.sh(&format!("ip link set eth0 netns {}", elsewhere.path())).unwrap();
+        elsewhere.sh(&format!("ip link set eth0 netns {}", host.path())).unwrap();
+        host.sh("ip link set eth0 up; ip addr add 10.8.1.2/24 dev eth0").unwrap();
+        assert!(has_program(host));
+
+        worker.path = Path::IoUring;
+        worker.settle(&peer(V4));
+        assert!(!has_program(host) && worker.backend.counters().bypass_failed == 1, "{:?}", worker.backend.counters());
+        assert!(worker.backend.describe().contains("redirects do not arrive"), "{}", worker.backend.describe());
+    });
+}
+
+#[test]
+fn zero_copy_is_ruled_out_if_a_frame_may_exceed_a_buffer() {
+    on_host(1, |_, host| {
+        host.sh("ip link set eth0 mtu 3000").unwrap();
+        let mut worker = open(host, Path::AfXdp, &[V4]);
+        worker.settle(&peer(V4));
+        assert!(worker.backend.describe().contains("zero copy needs an MTU of at most 1766"));
+    });
+}

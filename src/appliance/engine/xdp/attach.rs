@@ -16,9 +16,10 @@ use ordain_types::Span;
 use super::error::USE_IO_URING;
 use super::netlink::Netlink;
 use super::policies::{Policies, Redirects};
-use super::program::{self, Rule, SocketMap};
+use super::program::{self, RedirectFlag, Rule, SocketMap};
 use super::socket::{self, FRAME, Receiver, Sender, Sizes};
 use super::switch::{Meter, Switch};
+use super::watchdog::{Watchdog, ZERO_COPY_MTU_MAX};
 use super::{Bypass, XdpError, neighbours};
 use crate::device;
 use crate::uring::WATCHED_PER_SOCKET;
@@ -222,9 +223,11 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         // One sender's burst, such as a state transfer, arrives at one queue.
         receive: (first.receive_buffer().got / FRAME).next_power_of_two().clamp(512, 8_192),
         driver: device::receive_ring(&device.name),
+        fits_mtu: mtu as usize <= ZERO_COPY_MTU_MAX,
     };
     let mut by_worker: Vec<_> = workers.iter().map(|sockets| WorkerSockets::new(sockets)).collect();
     let mut is_zero_copy = false;
+    let mut arrivals = Vec::new();
     let mut redirects = Redirects::new(map);
     for queue in 0..queues {
         let is_busy = |opened: &io::Result<_>| opened.as_ref().is_err_and(|it| it.raw_os_error() == Some(libc::EBUSY));
@@ -232,24 +235,28 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         let opened = opened.map_err(device.failed("open a socket on"))?;
         for (slot, (receiver, sender)) in opened.into_iter().enumerate() {
             redirects.add(queue, slot, receiver.fd()).map_err(device.failed("fill the socket map of"))?;
-            is_zero_copy = receiver.is_zero_copy();
+            is_zero_copy |= receiver.is_zero_copy();
+            arrivals.push(receiver.arrivals());
             by_worker[served[slot].worker].add(&served[slot], receiver, sender);
         }
     }
-    let program = program::load(&redirects.map, device.index, &rules(&device, &served));
+    let redirected = RedirectFlag::new().map_err(device.failed("make a map for"))?;
+    let program = program::load(&redirects.map, &redirected, device.index, &rules(&device, &served));
     let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1 or later, on"))?;
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
-    let switch = Switch::attach(program, device.index).map_err(|cause| not_attached(&device.name, mtu, &cause))?;
-    if device.is_veth {
-        switch
-            .follow_traffic(device.name.clone())
-            .map_err(device.failed("start the thread that monitors the traffic of"))?;
-    }
+    let watchdog = Watchdog::new(redirected, arrivals, is_zero_copy.then_some(device.index));
+    let switch = Switch::attach(program, device.index, watchdog);
+    let switch = switch.map_err(|cause| not_attached(&device.name, mtu, &cause))?;
+    let started = switch.start(device.name.clone(), device.is_veth);
+    started.map_err(device.failed("start the thread that monitors the traffic of"))?;
 
     let mode = if is_zero_copy { "zero-copy" } else { "copy" };
-    let description = format!("af_xdp {mode} on {}, {queues} of {all_queues} queues", device.name);
+    let mut description = format!("af_xdp {mode} on {}, {queues} of {all_queues} queues", device.name);
+    if !sizes.fits_mtu {
+        description += &format!(" (zero copy needs an MTU of at most {ZERO_COPY_MTU_MAX})");
+    }
     let watch =
         neighbours::Watch { netlink, policies, device: device.index, name: device.name.clone(), queues: all_queues };
     let neighbours = watch.start(redirects, workers.len());

@@ -6,6 +6,7 @@
 //!   then.
 //! - `program` is the XDP program, which picks our datagrams from the device's traffic and timestamps them.
 //! - `switch` takes the program off a veth device while that receives in bulk. The stack then sends everything too.
+//! - `watchdog` finds out if the driver loses our datagrams. The program is then taken off for good.
 //! - `socket` has the rings and the frames that are shared with the kernel; `packet` reads and writes headers.
 //! - `neighbours` knows the next hop to each destination; it asks the kernel through `netlink`.
 //! - `policies` leaves to the kernel what IPsec policies and routing rules cover; `selectors` reads those.
@@ -31,6 +32,7 @@ mod program;
 mod selectors;
 mod socket;
 mod switch;
+mod watchdog;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -131,8 +133,8 @@ impl Xdp {
     /// Sends what can bypass the stack, and leaves the rest in the io_uring's queue.
     fn send_frames(&mut self) {
         // During bulk on veth, even a short batch is cheaper through the stack, because it then also arrives in one
-        // piece.
-        let has_new = self.uring.has_queued() && !self.bypass.meter.is_bulk();
+        // piece. And a driver without a program may not send for AF_XDP at all.
+        let has_new = self.uring.has_queued() && !self.bypass.meter.is_detached();
         if !has_new && !self.has_unsent {
             return;
         }
@@ -232,6 +234,7 @@ impl Backend for Xdp {
         let count = if self.has_frames() { self.receive_frames(share, take) } else { 0 };
         let count = count + self.uring.receive(max - count, take);
         self.bypass.meter.report(self.uring.counters());
+        self.uring.counters_mut().bypass_failed = self.bypass.meter.failure().is_some().into();
         count
     }
 
@@ -258,7 +261,10 @@ impl Backend for Xdp {
     }
 
     fn describe(&self) -> String {
-        format!("{}, beside {}", self.bypass.description, self.uring.describe())
+        match self.bypass.meter.failure() {
+            None => format!("{}, beside {}", self.bypass.description, self.uring.describe()),
+            Some(why) => format!("{}; af_xdp was given up, because {why}", self.uring.describe()),
+        }
     }
 
     fn watch_drops(&self, drops: &mut Drops) -> io::Result<()> {

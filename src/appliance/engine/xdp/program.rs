@@ -15,12 +15,14 @@ use super::socket::RECEIVED_MAX;
 
 // Commands, types and helpers of linux/bpf.h.
 const MAP_CREATE: u32 = 0;
+const MAP_LOOKUP: u32 = 1;
 const MAP_UPDATE: u32 = 2;
 const MAP_DELETE: u32 = 3;
 const PROGRAM_LOAD: u32 = 5;
 const PROGRAM_BY_ID: u32 = 13;
 const OBJECT_INFO: u32 = 15;
 const LINK_CREATE: u32 = 28;
+const ARRAY: u32 = 2;
 const XSKMAP: u32 = 17;
 const PROGRAM_XDP: u32 = 6;
 const ATTACH_XDP: u32 = 37;
@@ -31,6 +33,8 @@ const XDP_PASS: u32 = 2;
 const XDP_REDIRECT: u32 = 4;
 /// In place of the source register of `LOAD_MAP`: the constant is a map's file descriptor.
 const PSEUDO_MAP_FD: u8 = 1;
+/// The same, but what is loaded is the address of the map's first value.
+const PSEUDO_MAP_VALUE: u8 = 2;
 
 // Opcodes. Those without `_REGISTER` take a constant.
 const ADD: u8 = 0x07;
@@ -44,6 +48,7 @@ const LOAD_MAP: u8 = 0x18;
 const LOAD_32: u8 = 0x61;
 const LOAD_16: u8 = 0x69;
 const LOAD_8: u8 = 0x71;
+const STORE_32_CONSTANT: u8 = 0x62;
 const STORE_64: u8 = 0x7b;
 const IF_ABOVE_REGISTER: u8 = 0x2d;
 const IF_AT_MOST_REGISTER: u8 = 0xbd;
@@ -141,7 +146,7 @@ impl Rule {
     /// Any other frame leaves this block of instructions by a jump to its end, where the next rule begins.
     ///
     /// The arguments of `op` are the opcode, the destination and source registers, an offset and a constant.
-    fn code(&self, map: &SocketMap) -> Vec<Instruction> {
+    fn code(&self, map: &SocketMap, redirected: &RedirectFlag) -> Vec<Instruction> {
         let udp = ETHERNET + if self.to.is_ipv4() { IPV4 } else { IPV6 };
         let mut code = self.filter(udp);
         code.extend([
@@ -165,6 +170,12 @@ impl Rule {
             // Write the time over the frame's first eight bytes. They hold MAC addresses, which are no longer needed.
             op(CALL, 0, 0, 0, TAI_NS),
             op(STORE_64, DATA, RESULT, 0, 0),
+            // Raise the flag. The jump skips the store if it is raised already, so that queues do not contend for it.
+            op(LOAD_MAP, ARG_1, PSEUDO_MAP_VALUE, 0, number(&redirected.0)),
+            op(0, 0, 0, 0, 0),
+            op(LOAD_32, SCRATCH, ARG_1, 0, 0),
+            op(IF_NOT, SCRATCH, 0, 1, 0),
+            op(STORE_32_CONSTANT, ARG_1, 0, 0, 1),
             op(MOVE, RESULT, 0, 0, XDP_REDIRECT),
             op(EXIT, 0, 0, 0, 0),
         ]);
@@ -262,9 +273,31 @@ impl SocketMap {
     }
 }
 
+/// A flag that the program raises whenever it redirects a frame.
+#[derive(Debug)]
+pub(super) struct RedirectFlag(OwnedFd);
+
+impl RedirectFlag {
+    pub(super) fn new() -> io::Result<Self> {
+        // SAFETY: no pointers.
+        unsafe { create(MAP_CREATE, &[ARRAY, 4, 4, 1]) }.map(Self)
+    }
+
+    /// Lowers the flag, and returns whether it was raised. This needs no capability.
+    pub(super) fn take(&self) -> bool {
+        let (key, lowered) = (0_u32, 0_u32);
+        let mut value = 0_u32;
+        let words = |value: *const u32| [[number(&self.0), 0], pointer(&raw const key), pointer(value)];
+        // SAFETY: key and value have the four bytes that the map was made for, and the value may be written.
+        let read = unsafe { bpf(MAP_LOOKUP, words(&raw mut value).as_flattened()) };
+        // SAFETY: the same; this value is only read.
+        read.is_ok() && value != 0 && unsafe { bpf(MAP_UPDATE, words(&raw const lowered).as_flattened()) }.is_ok()
+    }
+}
+
 /// Assembles the program for these rules, and loads it into the kernel. A frame that fails a check, or matches no rule,
 /// is passed to the network stack.
-pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<OwnedFd> {
+pub(super) fn load(map: &SocketMap, redirected: &RedirectFlag, device: u32, rules: &[Rule]) -> io::Result<OwnedFd> {
     let mut code = vec![
         op(MOVE_REGISTER, CONTEXT, ARG_1, 0, 0),
         op(LOAD_32, DATA, CONTEXT, DATA_AT, 0),
@@ -275,7 +308,7 @@ pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<O
     ];
     // A frame that is too long for our buffers goes to the kernel.
     code.extend(leave_if_longer_than(RECEIVED_MAX));
-    code.extend(rules.iter().flat_map(|rule| rule.code(map)));
+    code.extend(rules.iter().flat_map(|rule| rule.code(map, redirected)));
     // `block` points the `leave_` jumps above at the next instructions, which return `XDP_PASS`.
     let mut code = block(code);
     code.extend([op(MOVE, RESULT, 0, 0, XDP_PASS), op(EXIT, 0, 0, 0, 0)]);

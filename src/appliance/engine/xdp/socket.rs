@@ -148,9 +148,24 @@ impl Pool {
 #[derive(Debug)]
 pub(super) struct Receiver {
     fd: Arc<OwnedFd>,
-    ring: Ring,
+    ring: Arc<Ring>,
     pool: Arc<Pool>,
     drops_seen: u32,
+}
+
+/// Another thread's view of what a socket receives, whether or not its worker reads that.
+#[derive(Debug)]
+pub(super) struct Arrivals(Arc<Ring>);
+
+impl Arrivals {
+    /// The frames so far; the count wraps.
+    pub(super) fn total(&self) -> u32 {
+        self.0.producer().load(Acquire)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.0.len() >= self.0.size
+    }
 }
 
 /// How many frames the kernel has dropped at a socket; the count wraps.
@@ -162,6 +177,10 @@ pub(super) fn dropped(fd: BorrowedFd<'_>) -> Option<u32> {
 impl Receiver {
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
+    }
+
+    pub(super) fn arrivals(&self) -> Arrivals {
+        Arrivals(Arc::clone(&self.ring))
     }
 
     pub(super) fn is_zero_copy(&self) -> bool {
@@ -309,6 +328,8 @@ pub(super) struct Sizes {
     pub(super) receive: usize,
     /// The frames that the driver may hold.
     pub(super) driver: usize,
+    /// Whether a frame holds whatever the device may receive. Otherwise the driver must not use zero copy.
+    pub(super) fits_mtu: bool,
 }
 
 /// A nonblocking socket of a family or protocol that nix does not know.
@@ -354,11 +375,12 @@ impl Pool {
     }
 }
 
-/// Opens the sockets of a queue. Those of queue 0 also send. The driver uses zero copy if it can.
+/// Opens the sockets of a queue. Those of queue 0 also send. The driver uses zero copy if it can and may.
 pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Receiver, Option<Sender>)>> {
     let owner = Arc::new(raw_socket(libc::AF_XDP, 0)?);
     let send_frames = if queue == 0 { sizes.sockets * SEND_FRAMES } else { 0 };
     let pool = Arc::new(Pool::new(&owner, sizes, send_frames)?);
+    let flags = libc::XDP_USE_NEED_WAKEUP | if sizes.fits_mtu { 0 } else { libc::XDP_COPY };
     let open_socket = |slot| {
         // The first socket has registered the pool. The others share it, and inherit its flags when they bind.
         let fd = if slot == 0 { Arc::clone(&owner) } else { Arc::new(raw_socket(libc::AF_XDP, 0)?) };
@@ -369,7 +391,7 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
         let sender = if queue == 0 { Some(Sender::new(&fd, &pool, offsets.tx, slot)?) } else { None };
         let address = libc::sockaddr_xdp {
             sxdp_family: libc::AF_XDP.try_into().map_err(io::Error::other)?,
-            sxdp_flags: if slot == 0 { libc::XDP_USE_NEED_WAKEUP } else { libc::XDP_SHARED_UMEM },
+            sxdp_flags: if slot == 0 { flags } else { libc::XDP_SHARED_UMEM },
             sxdp_ifindex: device,
             sxdp_queue_id: queue,
             sxdp_shared_umem_fd: owner.as_raw_fd().cast_unsigned(),
@@ -377,7 +399,7 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
         let len = size_of_val(&address).try_into().map_err(io::Error::other)?;
         // SAFETY: an address of the length given.
         Errno::result(unsafe { libc::bind(fd.as_raw_fd(), (&raw const address).cast(), len) })?;
-        Ok((Receiver { fd, ring, pool: Arc::clone(&pool), drops_seen: 0 }, sender))
+        Ok((Receiver { fd, ring: Arc::new(ring), pool: Arc::clone(&pool), drops_seen: 0 }, sender))
     };
     (0..sizes.sockets).map(open_socket).collect()
 }

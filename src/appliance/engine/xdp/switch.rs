@@ -1,8 +1,9 @@
-//! Keeps the XDP program attached, except on a veth device that receives in bulk.
+//! Keeps the XDP program attached, except on a veth device that receives in bulk, or once `watchdog` has found that
+//! AF_XDP loses datagrams. Without the program, the network stack receives and sends everything.
 //!
-//! **Why.** While a veth device has a program, its peer loses segmentation offload. Every sender's batch is then cut
-//! into single packets and copied, before the program sees it. So no program can give bulk its cheap path back. To pass
-//! such packets on to the stack costs even more than to redirect them.
+//! **Why bulk.** While a veth device has a program, its peer loses segmentation offload. Every sender's batch is then
+//! cut into single packets and copied, before the program sees it. So no program can give bulk its cheap path back. To
+//! pass such packets on to the stack costs even more than to redirect them.
 //! **Why only veth.** A card gets single packets from the wire in any case, and some drivers drop the link at a change.
 //! **Why sizes tell.** Ordain's senders fill a datagram before they begin the next, so batches consist of long ones.
 //! Unlike batches, sizes look the same on both paths, so a switch cannot change its own reason.
@@ -12,12 +13,13 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::attach::not_attached;
 use super::netlink::Netlink;
 use super::program;
+use super::watchdog::Watchdog;
 use crate::backend::Counters;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -95,24 +97,35 @@ pub(super) struct Switch {
     device: u32,
     /// The program is attached while this is open. No worker takes the lock.
     link: Mutex<Option<OwnedFd>>,
+    /// Only the switch's thread takes the lock. It lives here so that its hold on the sockets ends with the workers.
+    watchdog: Mutex<Watchdog>,
     /// Tells the workers that the program is detached.
-    is_bulk: AtomicBool,
+    is_detached: AtomicBool,
+    /// Why the program is detached for good.
+    failure: OnceLock<String>,
     /// What the workers have reported since the last look.
     datagrams: AtomicU64,
     bytes: AtomicU64,
 }
 
 impl Switch {
-    pub(super) fn attach(program: OwnedFd, device: u32) -> io::Result<Arc<Self>> {
-        let link = Mutex::new(Some(program::attach(&program, device)?));
-        let is_bulk = AtomicBool::new(false);
-        Ok(Arc::new(Self { program, device, link, is_bulk, datagrams: AtomicU64::new(0), bytes: AtomicU64::new(0) }))
+    pub(super) fn attach(program: OwnedFd, device: u32, watchdog: Watchdog) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            link: Mutex::new(Some(program::attach(&program, device)?)),
+            program,
+            device,
+            watchdog: Mutex::new(watchdog),
+            is_detached: AtomicBool::new(false),
+            failure: OnceLock::new(),
+            datagrams: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+        }))
     }
 
-    /// Starts the thread that detaches and attaches the program as the traffic changes. `name` is the device's.
-    pub(super) fn follow_traffic(self: &Arc<Self>, name: String) -> io::Result<()> {
+    /// Starts the thread that detaches and attaches the program. `name` is the device's.
+    pub(super) fn start(self: &Arc<Self>, name: String, is_veth: bool) -> io::Result<()> {
         let switch = Arc::downgrade(self);
-        std::thread::Builder::new().name("xdp-switch".to_owned()).spawn(move || run(&switch, &name))?;
+        std::thread::Builder::new().name("xdp-switch".to_owned()).spawn(move || run(&switch, &name, is_veth))?;
         Ok(())
     }
 
@@ -127,21 +140,42 @@ impl Switch {
             Inbound::Bypass => Some(program::attach(&self.program, self.device)?),
             Inbound::Stack => None,
         };
-        *self.link.lock().unwrap_or_else(PoisonError::into_inner) = link;
-        // Relaxed: it guards no data, and a worker may send by either path at any time.
-        self.is_bulk.store(path == Inbound::Stack, Ordering::Relaxed);
+        self.set_link(link);
         Ok(())
+    }
+
+    fn set_link(&self, link: Option<OwnedFd>) {
+        // Relaxed: it guards no data, and a worker may send by either path at any time.
+        self.is_detached.store(link.is_none(), Ordering::Relaxed);
+        *self.link.lock().unwrap_or_else(PoisonError::into_inner) = link;
+    }
+
+    /// Detaches the program for good.
+    fn fall_back(&self, name: &str, why: String) {
+        tracing::warn!(
+            "af_xdp: falling back to io_uring on {name} until the next start, because {why}. To silence this warning, \
+             set engine.path to `io_uring`"
+        );
+        self.failure.get_or_init(|| why);
+        self.set_link(None);
     }
 }
 
-/// The thread's loop. It ends once all workers are gone.
-fn run(switch: &Weak<Switch>, name: &str) {
+/// The thread's loop. It ends once all workers are gone, or AF_XDP has failed.
+fn run(switch: &Weak<Switch>, name: &str, is_veth: bool) {
     super::give_up_capabilities();
     let mut judge = Judge { current: Inbound::Bypass, looks_against: 0 };
     let mut has_warned = false;
     loop {
         std::thread::park_timeout(LOOK_EVERY);
         let Some(switch) = switch.upgrade() else { return };
+        let failure = switch.watchdog.lock().unwrap_or_else(PoisonError::into_inner).look();
+        if let Some(why) = failure {
+            return switch.fall_back(name, why);
+        }
+        if !is_veth {
+            continue;
+        }
         let Some(path) = judge.look(switch.take_traffic()) else { continue };
         if let Err(cause) = switch.set(path) {
             if !has_warned {
@@ -190,11 +224,17 @@ impl Meter {
         Self { switch: Arc::clone(switch), reported: Traffic::default() }
     }
 
-    /// Whether the device receives in bulk, and so through the network stack.
+    /// Whether the device receives through the network stack.
     #[inline]
-    pub(super) fn is_bulk(&self) -> bool {
-        // Relaxed: see `Switch::set`.
-        self.switch.is_bulk.load(Ordering::Relaxed)
+    pub(super) fn is_detached(&self) -> bool {
+        // Relaxed: see `Switch::set_link`.
+        self.switch.is_detached.load(Ordering::Relaxed)
+    }
+
+    /// Why AF_XDP was given up, if it was.
+    #[inline]
+    pub(super) fn failure(&self) -> Option<&str> {
+        self.switch.failure.get().map(String::as_str)
     }
 
     #[inline]

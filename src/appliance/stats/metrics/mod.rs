@@ -286,6 +286,8 @@ blocks! {
         bypass_received: Counter, "";
         /// Sent datagrams that bypassed the network stack (AF_XDP).
         bypass_sent: Counter, "";
+        /// 1 once AF_XDP has been given up, because it lost datagrams.
+        bypass_failed: Counter, "";
         /// Datagrams that a spare socket sent, because their own was full, as it is while several hosts are off.
         sent_by_spare: Counter, "";
     } as IoCounters

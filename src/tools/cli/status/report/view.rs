@@ -89,10 +89,13 @@ impl View<'_> {
         ms(until.saturating_sub(self.read.started_ns))
     }
 
-    /// The workers' I/O backend at start, with a note if GSO was refused since.
+    /// The workers' I/O backend at start, with a note if GSO was refused or AF_XDP was given up since.
     pub(super) fn engine(&self) -> Option<String> {
         let refused = self.read.sum("io", "batches_refused").is_some_and(|batches| batches > 0);
-        let began = self.of_workers("engine")?;
+        let mut began = self.of_workers("engine")?;
+        if self.read.sum("io", "bypass_failed").is_some_and(|workers| workers > 0) {
+            began += "; has fallen back to io_uring since startup, because af_xdp lost datagrams (see the log)";
+        }
         Some(if refused {
             format!(
                 "{began}; the kernel has refused segmentation offload (gso) since startup, so some datagrams are sent \
