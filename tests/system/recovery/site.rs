@@ -109,7 +109,8 @@ impl Site {
             match line {
                 _ if line.starts_with('#') => {}
                 "systemctl stop ordain@N" => self.stop_all(),
-                "systemctl start --no-block ordain@N" => self.start_all(),
+                // The host may be new, so a unit that is only started would stay down after a reboot.
+                "systemctl enable --now --no-block ordain@N" => self.start_all(),
                 _ if line.starts_with("systemctl") => panic!("no stand-in for `{line}`"),
                 _ if line.ends_with(" &") => {
                     let mut server = self.shell(&format!("exec {}", line.trim_end_matches('&')));
