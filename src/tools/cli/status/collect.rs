@@ -21,7 +21,7 @@ use super::background::Background;
 use super::condition::is_live;
 use super::report::Report;
 use super::report::parts::Moment;
-use super::verdict::absence::{hearer, mark_departed};
+use super::verdict::absence::mark_departed;
 use super::verdict::{ClusterHealth, refused_sends};
 use super::{keys, other_instances, remote};
 use crate::error::{Error, Status};
@@ -33,7 +33,7 @@ use crate::out;
 /// How long a stats file is waited for, if its server can be asked instead, and if not.
 const FILE_TIMEOUT: Span = Span::secs(2);
 const ONLY_FILE_TIMEOUT: Span = Span::secs(10);
-/// A server that others hear this long after its end here runs on another host now.
+/// A server that others have heard this long after its end here has run on another host since.
 const MOVED_MS: f64 = 2_000.0;
 
 /// The flags that select the servers.
@@ -237,8 +237,7 @@ fn read(file: &Path) -> Result<Report, ReadError> {
 fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> ServerReports {
     let files: Vec<PathBuf> = files(config).collect();
     let local = read_all(&files, FILE_TIMEOUT);
-    let remembered =
-        instance::agreed(local.iter().flatten().filter_map(|report| instance::parse(report.instance.as_ref()?).ok()));
+    let remembered = remembered(&local);
 
     // Ask the servers whose files do not show them live.
     let unknown: Vec<usize> = (0..local.len()).filter(|at| !local[*at].as_ref().is_ok_and(is_live)).collect();
@@ -250,11 +249,11 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
         Err(_) => unknown.iter().map(no_key).collect(),
     };
     let (mut servers, unread) = combine_all(local, asked, &files);
-    other_instances::mark(&mut servers, remembered);
+    let own = other_instances::mark(&mut servers, remembered);
 
-    // The file of a server that has moved says nothing about it. All that is known is why it has not answered.
+    // An outdated file says nothing about its server. All that is known is why it has not answered.
     for index in 0..servers.len() {
-        if has_moved(index, &servers)
+        if is_outdated(index, &servers, own)
             && let Some(why) = servers[index].why_unavailable
         {
             servers[index] =
@@ -287,11 +286,26 @@ fn combine_all(
     (servers, unread)
 }
 
-/// Whether a server runs on another host now: it has ended here, and others still hear it.
-fn has_moved(index: usize, servers: &[Report]) -> bool {
+/// The instance that this host's stats files name. Those of live servers decide, because the others may be copies.
+fn remembered(local: &[Result<Report, ReadError>]) -> Option<Instance> {
+    let reports = || local.iter().flatten();
+    instance::agreed(reports().filter(|report| is_live(report)).filter_map(instance_of))
+        .or_else(|| instance::agreed(reports().filter_map(instance_of)))
+}
+
+fn instance_of(report: &Report) -> Option<Instance> {
+    instance::parse(report.instance.as_ref()?).ok()
+}
+
+/// Whether a server's stats file shows an end that is not its latest. The server may have moved to another host, or the
+/// file may be a copy from there, as a resize makes. `own` is the cluster's instance.
+fn is_outdated(index: usize, servers: &[Report], own: Option<Instance>) -> bool {
     let report = &servers[index];
-    let has_ended = report.running == Some(false) && report.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
-    has_ended && hearer(id(index).into(), servers).is_some()
+    let Some(ended_ms) = report.written_ago_ms.filter(|_| report.running == Some(false)) else { return false };
+    let is_of_other_instance = instance_of(report).zip(own).is_some_and(|(named, own)| named != own);
+    let peers = servers.iter().filter(|server| is_live(server)).flat_map(|server| &server.peers);
+    let mut heard_ms = peers.filter(|peer| peer.id == u64::from(id(index))).filter_map(|peer| peer.heard);
+    is_of_other_instance || heard_ms.any(|heard_ms| ended_ms > heard_ms + MOVED_MS)
 }
 
 /// The paths of a cluster's stats files, as "FIRST to LAST".
@@ -362,6 +376,7 @@ pub(crate) fn ask_all(cluster: &Cluster, known: Option<Instance>) -> (Vec<Report
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::report::parts::Peer;
     use crate::status::verdict::absence::Absence;
 
     #[test]
@@ -375,5 +390,23 @@ mod tests {
         assert_eq!(absence("no_answer"), Absence::Killed);
         std::fs::write(draft_path(&file), "").unwrap();
         assert_eq!((absence("no_answer"), absence("port_closed")), (Absence::Starting, Absence::Killed));
+    }
+
+    #[test]
+    fn a_copy_of_a_stats_file_is_not_taken_for_its_server() {
+        let (old, new) = (Instance::new(7), Instance::new(8));
+        let of = |id, instance: Instance, running| Report {
+            running: Some(running),
+            frozen: Some(false),
+            instance: Some(instance.to_string()),
+            written_ago_ms: Some(60_000.0),
+            ..Report::unavailable(id, 3, "port_closed")
+        };
+        assert_eq!(remembered(&[Ok(of(1, new, true)), Ok(of(2, old, false))]), Some(new));
+        for (instance, heard_ms, expected) in [(old, 90_000.0, true), (new, 5_000.0, true), (new, 59_900.0, false)] {
+            let peers = vec![Peer { id: 2, heard: Some(heard_ms), ..Peer::default() }];
+            let servers = [Report { peers, ..of(1, new, true) }, of(2, instance, false)];
+            assert_eq!(is_outdated(1, &servers, Some(new)), expected, "{instance} {heard_ms}");
+        }
     }
 }

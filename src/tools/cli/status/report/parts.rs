@@ -131,7 +131,7 @@ impl BoundReport {
 }
 
 /// Another server, as seen from this one.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Peer {
     /// The peer's id.
     pub id: u64,

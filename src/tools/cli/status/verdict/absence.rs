@@ -154,7 +154,7 @@ pub(crate) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
 }
 
 /// The id of a live server that is in touch with server `id`.
-pub(crate) fn hearer(id: u64, all: &[Report]) -> Option<u64> {
+fn hearer(id: u64, all: &[Report]) -> Option<u64> {
     let heard = |by: &&Report| {
         let peer = by.peers.iter().find(|peer| peer.id == id);
         is_live(by)

@@ -25,6 +25,7 @@ mod findings;
 mod keys;
 mod outage;
 mod outcomes;
+mod readers;
 pub(crate) mod refused_sends;
 mod rights;
 mod services;
@@ -82,6 +83,7 @@ impl ClusterHealth {
         // or to turn journals on.
         let mut warnings = Vec::new();
         warnings.extend(backlogs::warning(servers));
+        warnings.extend(readers::warning(servers));
         warnings.extend(archive::warnings(servers));
         warnings.extend(limits::warnings(servers));
         warnings.extend(journal::warning(servers));

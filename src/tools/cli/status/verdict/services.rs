@@ -1,4 +1,4 @@
-//! What is wrong with services. The servers order all the same, and any one of them may be stopped.
+//! What is wrong with services and standbys. The servers order all the same, and any one of them may be stopped.
 use ordain_stats::backlogs::Lag;
 use ordain_stats::backlogs::standstills::Standstill;
 use ordain_wire::data::votes;
@@ -7,7 +7,7 @@ use crate::status::backlogs::{fullest, stops_service};
 use crate::status::condition::{is_member, of_order};
 use crate::status::report::Report;
 
-/// What a service's trouble does to the verdict.
+/// What the trouble of a service or a standby does to the verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServiceTrouble {
     Fails,
@@ -24,6 +24,7 @@ pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Optio
     found.extend(stopped_replicas(servers));
     found.extend(overruled_replicas(servers));
     found.extend(standstills(servers));
+    found.extend(super::readers::standbys(servers));
     if found.is_empty() {
         return Ok(None);
     }

@@ -1,9 +1,12 @@
 //! Verdicts on made-up reports.
+use ordain_stats::backlogs::Lag;
 use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, Outage};
 use ordain_stats::warnings::LateRetries;
-use ordain_types::ServerSet;
+use ordain_types::{NodeId, ServerSet};
+use ordain_wire::data::cursor::CursorId;
 
 use super::*;
+use crate::status::fields::backlogs::Backlogs;
 use crate::status::fields::journal::Journal;
 use crate::status::fields::retention::Retention;
 use crate::status::fields::slow::SlowServer;
@@ -467,4 +470,43 @@ fn a_silent_server_gets_only_a_cause_that_its_peers_have_seen() {
     ] {
         assert!(line.contains(words) && line.contains("cluster key") == names_key, "{line}");
     }
+}
+
+#[test]
+fn a_standby_that_is_behind_fails_the_check_and_another_reader_gets_a_warning() {
+    let judged = |participant: Option<u32>, name: &str, age_s, trouble| {
+        let mut padded = name.as_bytes().to_vec();
+        padded.resize(CursorId::default().padded().len(), 0);
+        let lag = Lag {
+            participant,
+            cursor: CursorId::from_padded(participant.map(NodeId::new), &padded).unwrap(),
+            acked: 1,
+            transactions: 7_000,
+            bytes: 1,
+            quota_bytes: 1 << 30,
+            share: 0.0,
+            full: false,
+            age_s: Some(age_s),
+            archived: false,
+            overruled_by: None,
+        };
+        let backlogs = Backlogs {
+            registered: 0,
+            cursors: 1,
+            cursors_dropped: 0,
+            quotas_bytes: 0,
+            limit_bytes: None,
+            fullest: vec![lag],
+            standstills: Vec::new(),
+        };
+        let servers = [Report { backlogs: Some(backlogs), ..up(1, "member") }, up(2, "member"), up(3, "member")];
+        let ClusterHealth { status, line } = ClusterHealth::judge(&servers, trouble);
+        (status, line.contains("behind (7,000 transactions)") && line.contains(name))
+    };
+    assert_eq!(judged(None, "site-b", 9.0, ServiceTrouble::Fails), (Status::Done, false));
+    assert_eq!(judged(None, "site-b", 35.0, ServiceTrouble::Fails), (Status::No, true));
+    assert_eq!(judged(None, "site-b", 35.0, ServiceTrouble::Warns), (Status::Done, true));
+    assert_eq!(judged(None, "audit", 35.0, ServiceTrouble::Fails), (Status::Done, true));
+    assert_eq!(judged(Some(7), "site-b", 35.0, ServiceTrouble::Fails), (Status::Done, false));
+    assert_eq!(judged(Some(7), "blue", 301.0, ServiceTrouble::Fails), (Status::Done, true));
 }
