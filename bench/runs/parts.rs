@@ -105,7 +105,7 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/state_transfer/ config/ server/key_rotation/ server/local.rs
                 server/launch/ server/lib.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs
                 server/journal_watch/ server/limits.rs server/reporting/
-                server/order/relay.rs wire/data/relay.rs
+                server/description.rs server/order/relay.rs wire/data/relay.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs

@@ -233,7 +233,7 @@ fn host(me: ServerId, servers: usize, handles_failures: bool) -> Result<Host, Fa
         queries_per_key: queries::QUERY_SLOTS,
         pages,
         counts: Owner::in_memory(),
-        about: About { server: me, servers: 1, started_ns: 0, digest: None },
+        about: About { server: me, servers: 1, started_ns: 0, digest: None, description: String::new() },
         done,
         stop,
     });

@@ -68,6 +68,22 @@ pub fn clock_of(address: IpAddr) -> Option<u32> {
     (capabilities & HARDWARE_RX == HARDWARE_RX && clock.cast_signed() >= 0).then_some(clock)
 }
 
+/// The driver, speed and MTU of the device with this address, as far as they are known.
+#[must_use]
+pub fn describe(address: IpAddr) -> Option<String> {
+    if address.is_loopback() {
+        return Some("loopback".to_owned());
+    }
+    let (device, _) = addresses().into_iter().find(|(_, ip)| *ip == address)?;
+    // A virtual device has no speed, or the speed -1.
+    let number = |name| std::fs::read_to_string(format!("/sys/class/net/{device}/{name}")).ok()?.trim().parse().ok();
+    let mut facts = vec![driver(&device)];
+    facts.extend(number("speed").map(|speed: u32| format!("{speed} Mbit/s")));
+    facts.extend(number("mtu").map(|mtu| format!("MTU {mtu}")));
+    facts.retain(|fact| !fact.is_empty());
+    Some(facts.join(", "))
+}
+
 /// How many queues a device receives on.
 pub(super) fn receive_queues(device: &str) -> u32 {
     ethtool::<9>(device, ETHTOOL_GCHANNELS).map_or(0, |[.., receive, _, _, combined]| receive + combined).max(1)

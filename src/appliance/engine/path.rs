@@ -52,6 +52,8 @@ pub struct Backends {
     path: Path,
     /// Why `auto` has not taken io_uring.
     refused: Option<UringError>,
+    /// Whether the kernel may count a worker's sleep in io_uring as a wait for a disk.
+    sleeps_as_iowait: bool,
 }
 
 impl Backends {
@@ -66,13 +68,13 @@ impl Backends {
         // The capabilities go even if attaching has failed.
         let attached = if path == Path::AfXdp { xdp::attach(workers, peer) } else { Ok(Vec::new()) };
         xdp::give_up_capabilities();
-        Ok(Self { bypasses: attached?.into(), path, refused: None })
+        Ok(Self { bypasses: attached?.into(), path, refused: None, sleeps_as_iowait: false })
     }
 
     /// For trying the part of `path` that uses the kernel's stack. No device is touched.
     #[must_use]
     pub fn without_bypass(path: Path) -> Self {
-        Self { bypasses: VecDeque::new(), path, refused: None }
+        Self { bypasses: VecDeque::new(), path, refused: None, sleeps_as_iowait: false }
     }
 
     /// The warning if `auto` has fallen back to plain sockets: what that costs, why, and the fix.
@@ -85,6 +87,16 @@ impl Backends {
                  engine.path to `plain`"
             )
         })
+    }
+
+    /// A note for the operator, if idle workers will look as if they waited for a disk. To sleep elsewhere instead
+    /// would cost two more system calls at each wake-up.
+    #[must_use]
+    pub fn note_on_iowait(&self) -> Option<&'static str> {
+        self.sleeps_as_iowait.then_some(
+            "this kernel may count the idle time of the server's threads as iowait, in `top`, `vmstat` and \
+             /proc/pressure/io. That does not mean that a disk is slow. Linux 6.15 and later count it as idle",
+        )
     }
 
     /// The memory that AF_XDP takes, in bytes. Ask before the first [`Self::make`].
@@ -119,6 +131,7 @@ impl Backends {
                 return self.make_plain(&config, sockets, sleeper);
             }
         };
+        self.sleeps_as_iowait |= !uring.features().no_iowait;
         Ok(match self.bypasses.pop_front() {
             Some(bypass) => Box::new(Xdp::new(uring, bypass)),
             None => Box::new(uring),

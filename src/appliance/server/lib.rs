@@ -16,6 +16,7 @@
 //! | `limits`, `tally` | the limits that several modules share, and counts for quotas |
 //! | [`messages`] | the messages between `ingress` and `order` |
 //! | [`reporting`] | the stats file, the latency logs, systemd |
+//! | [`description`] | the server's hardware and settings, for the reports of load tests |
 //! | [`config`], [`host`] | the crate `config`: `ordain.toml`, and a host's state directory |
 //!
 //! **Budget**: 3,800 instructions an entry at three servers and the client, without MACs and copying
@@ -24,6 +25,7 @@
 
 pub use ordain_config::{self as config, host};
 
+pub mod description;
 pub mod ingress;
 mod journal_watch;
 pub mod key_rotation;

@@ -121,6 +121,12 @@ impl Percentiles {
         self.0[2]
     }
 
+    /// The p99.9.
+    #[must_use]
+    pub const fn p999(self) -> Percentile {
+        self.0[3]
+    }
+
     /// The maximum.
     #[must_use]
     pub const fn max(self) -> Percentile {

@@ -2,8 +2,8 @@
 //!
 //! **Why from the trace.** A report's longest gap covers the whole run, but the cost of a crash is the gap at the
 //! crash.
-//! **Invariants**: a gap counts only while some request is in flight, as in a report. A provisional answer ends a gap,
-//! because its user stops waiting.
+//! **Invariants**: a gap counts only while some request is in flight. A provisional answer ends a gap, because its user
+//! stops waiting.
 //! **Not here**: judging the result (`cli`, the benchmarks).
 use ordain_client::trace::Line;
 use ordain_types::{LocalTime, Span};

@@ -2,6 +2,7 @@
 
 mod breakdown;
 mod burst;
+mod capacity;
 mod command;
 mod conditions;
 mod delayed_acks;

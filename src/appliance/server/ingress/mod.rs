@@ -63,6 +63,7 @@ use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 pub use self::status::About;
 use self::unvalidated::Unvalidated;
+use crate::description;
 use crate::key_rotation::{NewKeys, usage};
 use crate::messages::{
     Arrival, Done, Outgoing, PageSlot, QuerySlot, REPLY_MAX, Reading, Reply, RequestSlot, Trust, Want,
@@ -470,9 +471,10 @@ impl Ingress {
         }
     }
 
-    /// LOOK: only a holder of the cluster key or a monitor may query the server's state.
+    /// LOOK: only a holder of the cluster key or a monitor may query the server's state. Anybody gets its description.
     fn on_look(&mut self, reply: Reply, look: Look) {
-        if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
+        let is_operator = principal_id(LOCAL) == Ok(reply.principal) || is_monitor(reply.principal);
+        if !is_operator && look.nonce != description::NONCE {
             self.deny(reply, "reading status requires a monitor's key or the cluster key");
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
         } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN + reply.extras.nonce_len() {

@@ -111,6 +111,7 @@ impl Roles {
                 servers: settings.servers,
                 started_ns: host.monotonic.get(),
                 digest: None,
+                description: String::new(),
             },
             done: done.clone(),
             stop: stop.clone(),

@@ -47,6 +47,7 @@ use self::sizing::{Plan, shares};
 use self::socket_buffers::Shortage;
 use crate::config::thread_map::{EGRESS, Part, WorkerPlan};
 use crate::config::{Config, shared};
+use crate::description::Description;
 use crate::host::addresses::NOWHERE;
 use crate::host::instance_file::{InstanceFile, InstanceFileError, Remembered, make_dir};
 use crate::host::memory_check::NotEnoughMemory;
@@ -492,6 +493,9 @@ fn run(
     if let Some(warning) = backends.fallback() {
         tracing::warn!("engine.path = auto: {warning}");
     }
+    if let Some(note) = backends.note_on_iowait() {
+        tracing::info!("{note}");
+    }
     let pages = huge_pages::advise();
     let running: Vec<_> = workers.into_iter().map(|thread| thread.spawn(stop)).collect::<Result<_, _>>()?;
     publish(plan, file, &running, drops)?;
@@ -593,7 +597,9 @@ fn about(plan: &Plan<'_>, metrics: &RoleMetrics, file: &StatsFile) -> About {
     let digest = Some(Digest::new(&metrics.order, &file.view(), &metrics.ingresses));
     let servers = plan.config.servers().len();
     let started_ns = clock::realtime().get();
-    About { server: plan.id, servers, started_ns, digest }
+    let address = plan.own.first().map(|own| own.address.ip());
+    let description = Description::of(plan.config, plan.id, address, &plan.map).text();
+    About { server: plan.id, servers, started_ns, digest, description }
 }
 
 /// Locks the state directory, and reads the instance file.

@@ -19,6 +19,12 @@ pub(super) struct Axis {
     labels: Vec<f64>,
 }
 
+impl Axis {
+    pub(super) const fn new(range: Range<f64>, labels: Vec<f64>) -> Self {
+        Self { range, labels }
+    }
+}
+
 impl Ranged for Axis {
     type FormatOption = DefaultFormatting;
     type ValueType = f64;
@@ -116,7 +122,7 @@ pub(super) fn digits(count: u64) -> f64 {
 }
 
 /// Labels of the latency axis: 1, 2 and 5 of each decade, or fewer where there are many.
-fn steps(range: &Range<f64>) -> Vec<f64> {
+pub(super) fn steps(range: &Range<f64>) -> Vec<f64> {
     let decades = range.end - range.start;
     let of_each: &[f64] = if decades > 5.0 {
         &[1.0]

@@ -11,7 +11,7 @@ use crate::percentiles::{NAMES, Percentiles, grouped};
 use crate::series::{Log, Series};
 
 /// A palette that colour-blind people can distinguish (Okabe and Ito).
-const COLOURS: [RGBColor; 7] = [
+pub(super) const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),

@@ -9,6 +9,7 @@
 //! | `subjects` | merges a cluster's logs, and chooses their stage |
 //! | `curves` | colours and the legend |
 //! | `panels`, `axes` | the charts |
+//! | [`capacity`] | another picture: latency against rate |
 //! | `marks` | events |
 //! | `canvas`, `text` | sizes, and text that fits them |
 //!
@@ -16,6 +17,7 @@
 
 mod axes;
 mod canvas;
+pub mod capacity;
 mod curves;
 mod marks;
 mod panels;
@@ -99,8 +101,12 @@ pub fn svg_of_part(
         }
         root.present()?;
     }
-    // The marker goes right after the opening `<svg>` tag.
-    Ok(picture.replacen('>', &format!(">\n{MARK}"), 1))
+    Ok(marked(&picture))
+}
+
+/// Puts the marker right after the opening `<svg>` tag.
+fn marked(picture: &str) -> String {
+    picture.replacen('>', &format!(">\n{MARK}"), 1)
 }
 
 /// The time origin of each log: the earliest start among the logs that overlap.

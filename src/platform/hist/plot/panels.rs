@@ -23,7 +23,7 @@ const POINTS_MAX: usize = 800;
 const TITLE: u32 = 42;
 
 /// Writes the title, and leaves `above` more pixels free under it.
-fn panel<'a, 'b, 'c>(
+pub(super) fn panel<'a, 'b, 'c>(
     area: &'a Area<'c>,
     title: &str,
     above: u32,
@@ -35,7 +35,7 @@ fn panel<'a, 'b, 'c>(
 }
 
 /// The band for lost requests, if the scale has one.
-fn band(scale: &Scale, across: &Range<f64>) -> Option<Rectangle<(f64, f64)>> {
+pub(super) fn band(scale: &Scale, across: &Range<f64>) -> Option<Rectangle<(f64, f64)>> {
     let band = scale.band()?;
     Some(Rectangle::new([(across.start, band.start), (across.end, band.end)], RED.mix(0.12).filled()))
 }

@@ -21,6 +21,8 @@ const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --rate 10000 --hist run.hlog --trace run.trace --report run.html
   ordain load --config d/ordain.toml --rate 10000 --target-p99 5ms --target-ordered 99.9%
   ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
+  ordain load --config d/ordain.toml --rate max --max-rate 200k --target-p999 20ms --report capacity.html
+  ordain load --config d/ordain.toml --rate 5k,10k,20k,40k --plot capacity.svg
   ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
 A load test writes real transactions. They use up positions in the global order, and make the servers discard older \
@@ -44,10 +46,14 @@ the reason `held_back`.
 A run misses --target-p99 if its p99 is above the target, or if more than 1 % of the requests are lost. With fewer \
 than 100 requests, the maximum latency is used instead of the p99. A run also misses this target if it overruns \
 --duration by more than 5 % while waiting for answers. Unless you also give --target-ordered, a single unanswered \
-request is enough to miss --target-p99.
+request is enough to miss --target-p99. The same rules hold for --target-p999, with 0.1 % and 1,000 requests.
+
+With a list of rates, each rate runs for --warmup and --duration, the lowest first. The test fails if any rate misses \
+a target. Without targets, a step is marked as missed if it loses requests, but the test does not fail.
 
 `--rate max` estimates the highest rate in short steps (1/40 of the duration each), and then confirms that rate in \
-long steps (1/5 each). In JSON, the result is best_rate.
+long steps (1/5 each). With --report or --plot, the last fifth of the duration goes to four lower rates, which \
+complete the curve. In JSON, the result is best_rate.
 
 A run misses all targets if you interrupt it, or if the service declines more than half of the calls. It also misses \
 them if any one server answers none of the requests sent to it, or if the load generator avoids a server for at least \
@@ -83,10 +89,10 @@ not registered, so the servers keep no backlog of unread transactions for them. 
 cost of those backlogs. To measure that cost too, run `ordain participant add ID --quota 16MiB` for each id in the \
 JSON's participant_ids range. Remove those participants after your tests.
 
---trace, --hist and --report overwrite only files of their own format; for example, --trace can replace an earlier \
-trace. If the disk fills up, the file ends at its last complete line, and the exit status is 1. The files are written \
-before the results are printed. If standard output is closed, the results go to standard error, and the exit status \
-is 1.
+--trace, --hist, --report and --plot overwrite only files of their own format; for example, --trace can replace an \
+earlier trace. If the disk fills up, the file ends at its last complete line, and the exit status is 1. The files are \
+written before the results are printed. If standard output is closed, the results go to standard error, and the exit \
+status is 1.
 
 Exit status: 1 if an order number was assigned twice, all requests were refused, a target was missed, or the run was \
 interrupted; 69 if no request was answered; 77 if the key is missing a permission that the workload needs.";
@@ -99,10 +105,14 @@ pub struct Args {
     pub(super) target: Target,
     #[command(flatten)]
     pub(super) expected: Expected,
-    /// Requests per second, or `max` to find the highest rate that meets the targets
-    #[arg(long, value_name = "R|max")]
+    /// Requests per second; several rates, for a capacity curve; or `max` to find the highest rate that meets the
+    /// targets
+    #[arg(long, value_name = "R[,R...]|max")]
     pub(super) rate: Rate,
-    /// How long to measure; with --rate max, how long the whole search takes
+    /// The ceiling for --rate max: the search never offers a higher rate
+    #[arg(long, value_name = "R", value_parser = one_rate)]
+    pub(super) max_rate: Option<f64>,
+    /// How long to measure each rate; with --rate max, how long the whole search takes
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = span)]
     pub(super) duration: Span,
     /// How long to send at the same rate before measuring
@@ -182,9 +192,16 @@ pub struct Args {
     /// Write a self-contained HTML page with the results, charts, settings and hardware details
     #[arg(long, value_name = "FILE.html")]
     pub(super) report: Option<PathBuf>,
-    /// Fail if the p99 latency is above this; lost requests count as the slowest [default with --rate max: 10ms]
+    /// Draw latency against rate as an SVG picture. This needs a list of rates, or --rate max
+    #[arg(long, value_name = "FILE.svg")]
+    pub(super) plot: Option<PathBuf>,
+    /// Fail if the p99 latency is above this; lost requests count as the slowest [default with --rate max, unless
+    /// --target-p999 is given: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
+    /// Fail if the p99.9 latency is above this
+    #[arg(long, alias = "target-p99.9", value_name = "TIME", value_parser = span)]
+    target_p999: Option<Span>,
     /// Fail unless at least this share of the requests is ordered, such as 99.9%. Without this flag, --target-p99 still
     /// fails a run if any request is unanswered or more than 1% are refused [default with --rate max: 100%]
     #[arg(long, value_name = "PERCENT")]
@@ -200,8 +217,27 @@ pub struct Args {
 
 impl Args {
     pub(super) fn targets(&self) -> Targets {
-        let duration = matches!(self.rate, Rate::PerSecond(_)).then_some(self.duration);
-        Targets::new(self.target_p99, self.target_ordered, duration)
+        let duration = (self.rate != Rate::Max).then_some(self.duration);
+        Targets::new(self.target_p99, self.target_p999, self.target_ordered, duration)
+    }
+
+    /// Whether the capacity curve is drawn, if there is more than one rate.
+    pub(super) const fn wants_curve(&self) -> bool {
+        self.report.is_some() || self.plot.is_some()
+    }
+
+    /// Checks that the other flags suit the kind of `--rate`.
+    pub(super) fn check_rate(&self) -> Result<(), Error> {
+        if self.max_rate.is_some() && self.rate != Rate::Max {
+            return Err(Error::usage("--max-rate limits a search; use it with --rate max, or leave it out"));
+        }
+        if self.plot.is_some() && matches!(self.rate, Rate::PerSecond(_)) {
+            return Err(Error::usage(
+                "--plot draws latency against rate, so it needs several rates, such as --rate 5k,10k,20k, or --rate \
+                 max. To plot a run at one rate, record it with --hist, and use `ordain hist plot`",
+            ));
+        }
+        Ok(())
     }
 
     /// The workload that the flags ask for, if any.
@@ -245,11 +281,16 @@ impl Args {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Rate {
     PerSecond(f64),
+    /// At least two rates, in rising order.
+    List(Vec<f64>),
     Max,
 }
+
+/// The most rates in a list.
+const RATES_MAX: usize = 100;
 
 impl FromStr for Rate {
     type Err = String;
@@ -257,8 +298,33 @@ impl FromStr for Rate {
         if text == "max" {
             return Ok(Self::Max);
         }
-        rate(text, 0.01, 100e6).map(Self::PerSecond).map_err(|allowed| format!("{allowed}, or max"))
+        let words: Vec<&str> = text.split(',').collect();
+        if has_thousands_separators(&words) {
+            return Err(format!("a comma separates rates; for one rate, write {}", words.concat()));
+        }
+        let rates: Result<Vec<f64>, String> = words.into_iter().map(one_rate).collect();
+        let mut rates = rates.map_err(|allowed| format!("{allowed}, a list of such rates with commas, or max"))?;
+        // An overload may leave a backlog, which must not spoil the measurement of a lower rate.
+        rates.sort_by(f64::total_cmp);
+        rates.dedup();
+        match rates[..] {
+            [only] => Ok(Self::PerSecond(only)),
+            _ if rates.len() > RATES_MAX => Err(format!("allowed: at most {RATES_MAX} rates")),
+            _ => Ok(Self::List(rates)),
+        }
     }
+}
+
+/// Whether these words between commas are more likely one number, such as `20,000` or `1,500`, than a list.
+fn has_thousands_separators(words: &[&str]) -> bool {
+    let is_group = |word: &&str| word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+    let [first, groups @ ..] = words else { return false };
+    let is_odd_list = (first.len() == 1 && groups.len() == 1) || groups.iter().any(|group| group.starts_with('0'));
+    groups.iter().all(is_group) && is_odd_list
+}
+
+fn one_rate(text: &str) -> Result<f64, String> {
+    rate(text, 0.01, 100e6)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -348,6 +414,10 @@ mod tests {
     fn flags_are_read_and_their_mistakes_named() {
         assert!(matches!(Rate::from_str("20_000"), Ok(Rate::PerSecond(rate)) if (rate - 20_000.0).abs() < 1e-9));
         assert!(matches!(Rate::from_str("max"), Ok(Rate::Max)) && Rate::from_str("-1").is_err());
+        assert_eq!(Rate::from_str("2k, 500,100,500"), Ok(Rate::List(vec![100.0, 500.0, 2_000.0])));
+        assert_eq!(Rate::from_str("100,200"), Ok(Rate::List(vec![100.0, 200.0])));
+        assert!(["20,000", "1,500"].iter().all(|text| Rate::from_str(text).unwrap_err().contains("for one rate")));
+        assert!(["5,", ",", "5,max"].iter().all(|text| Rate::from_str(text).is_err()));
         assert!(
             matches!(Range::from_str("1..64"), Ok(Range { least: 1, most: 64 }))
                 && matches!(Range::from_str("3"), Ok(Range { least: 3, most: 3 }))

@@ -200,7 +200,7 @@ mod tests {
         let offered_latency_us = Percentiles::of(&answered, 0);
         let mut report = Report { offered: 100, ordered: 100, offered_latency_us, ..Report::default() };
         change(&mut report);
-        let targets = Targets::new(Some(Span::secs(1)), None, Some(Span::secs(1)));
+        let targets = Targets::new(Some(Span::secs(1)), None, None, Some(Span::secs(1)));
         Assessment::of(&LoadResult { report, ..LoadResult::default() }, course, targets, Ids::of(true, 1))
     }
 

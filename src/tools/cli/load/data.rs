@@ -8,6 +8,7 @@ use std::path::Path;
 
 use ordain_os::text;
 use ordain_types::LONG_DATA_MAX;
+use ordain_workload::load::{LinesError, Payloads};
 
 use crate::error::Error;
 
@@ -16,7 +17,7 @@ const FLAG: &str = "--data-from";
 const BYTES_MAX: usize = 256 << 20;
 
 /// The data of one transaction after the other. There is at least one, and each fits a transaction.
-pub(super) fn read(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
+pub(super) fn read(path: &Path) -> Result<Payloads, Error> {
     let all = if path.is_dir() { files(path)? } else { lines(path)? };
     if all.is_empty() {
         return Err(invalid(path, "the input is empty; provide at least one payload"));
@@ -25,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
 }
 
 /// The lines without their ends. Blank lines are left out.
-fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
+fn lines(path: &Path) -> Result<Payloads, Error> {
     let opened = File::open(path).and_then(text::decode);
     // Nothing shows which bytes the service expects, and binary lines can pass for UTF-16.
     if opened.as_ref().is_ok_and(text::Text::is_utf16) {
@@ -34,33 +35,24 @@ fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
             "the file looks like UTF-16; save it as UTF-8, or use a directory for binary payloads",
         ));
     }
-    let text = read_up_to(opened, path, BYTES_MAX + 1)?;
-    if text.len() > BYTES_MAX {
-        return Err(too_much(path));
-    }
-    let mut all = Vec::new();
-    for (number, line) in (1_u64..).zip(text.split(|byte| *byte == b'\n')) {
-        let Some(line) = text::line(line) else { continue };
-        if line.len() > LONG_DATA_MAX {
-            let bytes = line.len();
-            return Err(invalid(
-                path,
-                &format!("line {number} has {bytes} bytes, but a payload can have at most {LONG_DATA_MAX}"),
-            ));
+    let opened = opened.map_err(|cause| unreadable(path, &cause))?;
+    Payloads::of_lines(opened, BYTES_MAX).map_err(|error| match error {
+        LinesError::Unreadable(cause) => unreadable(path, &cause),
+        LinesError::TooMuch => too_much(path),
+        LinesError::Long { number, bytes } => {
+            invalid(path, &format!("line {number} has {bytes} bytes, but a payload can have at most {LONG_DATA_MAX}"))
         }
-        all.push(line.to_vec());
-    }
-    Ok(all)
+    })
 }
 
 /// The contents of a directory's files, in the order of their names. Hidden files are those of editors and the like.
-fn files(dir: &Path) -> Result<Vec<Vec<u8>>, Error> {
+fn files(dir: &Path) -> Result<Payloads, Error> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(|cause| unreadable(dir, &cause))?;
     let visible = entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
     let mut paths: Vec<_> = visible.map(fs::DirEntry::path).filter(|path| path.is_file()).collect();
     paths.sort();
-    let mut all = Vec::new();
+    let mut all = Payloads::default();
     let mut bytes = 0;
     for path in paths {
         let data = read_up_to(File::open(&path), &path, LONG_DATA_MAX + 1)?;
@@ -74,7 +66,7 @@ fn files(dir: &Path) -> Result<Vec<Vec<u8>>, Error> {
         if bytes > BYTES_MAX {
             return Err(too_much(dir));
         }
-        all.push(data);
+        all.push(&data);
     }
     Ok(all)
 }

@@ -13,8 +13,9 @@ use super::args::{Args, Rate};
 
 pub(super) fn of(args: &Args, workload: Option<&Workload>, shape: Shape) -> Load {
     let mut load = Load::default();
-    match args.rate {
+    match &args.rate {
         Rate::PerSecond(rate) => load.set(RATE, rate),
+        Rate::List(rates) => load.set(RATE, rates.iter().map(f64::to_string).collect::<Vec<_>>().join(",")),
         Rate::Max => load.set(RATE, SEARCH),
     }
     match workload {

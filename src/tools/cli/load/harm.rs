@@ -58,17 +58,23 @@ pub(super) fn notes(
              those ids will get the test's transactions"
         ));
     }
-    let Rate::PerSecond(rate) = args.rate else {
-        notes.push(
-            "--rate max overloads the cluster. Other clients will see higher latency, and the test will quickly push \
-             those clients' transactions out of the servers' memory"
-                .to_owned(),
-        );
-        notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));
-        return notes;
+    let per_step = seconds(args.warmup) + seconds(args.duration);
+    // The highest rate, and the most requests.
+    let (rate, requests) = match (&args.rate, args.max_rate) {
+        (Rate::PerSecond(rate), _) => (*rate, rate * per_step),
+        (Rate::List(rates), _) => (rates.iter().copied().fold(0.0, f64::max), rates.iter().sum::<f64>() * per_step),
+        (Rate::Max, Some(ceiling)) => (ceiling, ceiling * seconds(args.duration)),
+        (Rate::Max, None) => {
+            notes.push(
+                "--rate max overloads the cluster. Other clients will see higher latency, and the test will quickly \
+                 push those clients' transactions out of the servers' memory. To limit the search, give --max-rate"
+                    .to_owned(),
+            );
+            notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));
+            return notes;
+        }
     };
     let Some(config) = config else { return notes };
-    let requests = rate * (seconds(args.warmup) + seconds(args.duration));
     notes.extend(table(shape, requests, config));
     let ledger = &config.settings().ledger;
     let records = float(ledger.retain_entries as u64).min(float(ledger.retain_parts as u64) / parts(shape));

@@ -1,31 +1,34 @@
 //! `ordain load`: sends requests at a given rate, and reports throughput and latency.
 //!
 //! **Files**: `args` has the flags, `data` reads the user's data, `incomplete` describes a workload,
-//! `search` finds the highest rate, [`results`] holds what was measured, `targets`
+//! `steps` runs a list of rates or a search, `search` chooses its rates, [`results`] holds what was measured, `targets`
 //! has the thresholds, `assessment` judges the run, `description` is what its log says of it,
 //! `roll_call` checks the servers that the load has not used,
 //! `harm` warns of side effects, [`cpu`] measures processor time, [`show`] prints text and JSON,
-//! `report` and `charts` write the HTML page, and `breakdown` adds where the time goes to both.
+//! `report` and `charts` write the HTML page, `breakdown` adds where the time goes to both,
+//! `capacity` has the headline and the curve, and `machines` the hardware and settings.
 //! **Why files come first.** A terminal or a pipe may have gone, or may block, by the end of a long run.
 //! **Not here**: the generator ([`ordain_workload::load`]) and its results ([`ordain_workload::load::report`]).
 
 mod args;
 mod assessment;
 mod breakdown;
+mod capacity;
 mod charts;
 pub mod cpu;
 mod data;
 mod description;
 mod harm;
 mod incomplete;
+mod machines;
 mod report;
 pub mod results;
 mod roll_call;
 mod search;
 pub mod show;
+mod steps;
 mod targets;
 
-use std::cell::Cell;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,28 +37,26 @@ use ordain_client::Connector;
 use ordain_client::sans_io::{Choice, Machine};
 use ordain_client::{SubscriptionError, seed};
 use ordain_engine::path::Path;
-use ordain_hist::about::{Load, Remark};
+use ordain_hist::about::Load;
 use ordain_hist::events;
-use ordain_os::clock;
 use ordain_server::config::schema::Settings;
 use ordain_server::config::{Config, environment};
 use ordain_stats::read::Snapshot;
 use ordain_types::{Refusal, Span, Timestamp};
 use ordain_wire::auth::MONITOR;
-use ordain_workload::load::conditions::Conditions;
-use ordain_workload::load::report::{Report, seconds};
+use ordain_workload::load::report::Report;
 use ordain_workload::load::workload::{Shape, WorkloadError};
-use ordain_workload::load::{Files, Generator, LoadError, Phase, Plan, Progress};
+use ordain_workload::load::{Files, Generator, LoadError, Phase, Plan};
 use ordain_workload::output_file::{Kind, Output, OutputError};
 
 pub use self::args::Args;
 use self::args::Rate;
 use self::assessment::{Assessment, Course};
 use self::cpu::Processes;
-use self::results::{LoadResult, Step};
-use self::search::Tried;
-use self::show::Bar;
-use self::targets::Targets;
+use self::machines::Servers;
+use self::results::LoadResult;
+pub use self::steps::one;
+use self::steps::{Runner, Search};
 use crate::error::{Error, Status};
 use crate::flags::{check_server, confirm_wait, instance};
 use crate::out;
@@ -66,12 +67,18 @@ use crate::signals::Interrupt;
 /// # Errors
 /// Wrong usage, no servers, or files that cannot be written.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
+    args.check_rate()?;
     let workload = args.workload()?;
     let workload = workload.as_ref();
     let shape = args.shape(workload)?;
     let data = args.data_from.as_deref().map(data::read).transpose()?;
     let (plan, connector, config) = plan(args, shape)?;
-    let (files, page) = files(args, description::of(args, workload, shape))?;
+    let search = Search::of(args, workload);
+    if args.rate == Rate::Max {
+        search.check()?;
+    }
+    let load = description::of(args, workload, shape);
+    let (files, documents) = files(args, load.clone())?;
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
     let settings = match &config {
@@ -116,13 +123,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!("ordain: {note}"));
     }
 
-    let (result, mut conditions) = match args.rate {
+    // The servers are asked now, since the load may overwhelm them.
+    let servers = if args.wants_curve() { Servers::ask(connector.cluster()) } else { Servers::default() };
+
+    let (result, mut conditions) = match &args.rate {
         Rate::PerSecond(rate) => {
-            let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
+            let phase = Phase { rate: *rate, warmup: args.warmup, duration: args.duration };
             let report = one(&mut generator, phase, &processes, &stop)?;
             (LoadResult { report, ..LoadResult::default() }, generator.conditions().clone())
         }
-        Rate::Max => search(&mut generator, search::first_rate(workload), args.duration, targets, &processes, &stop)?,
+        Rate::List(rates) => Runner::new(&mut generator, targets, &processes, &stop).list(rates, args)?,
+        Rate::Max => Runner::new(&mut generator, targets, &processes, &stop).search(search)?,
     };
 
     // A failure is returned only after what was measured has been reported.
@@ -146,12 +157,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
         return Err(failure.into());
     }
-    let page_written = page.map_or(Ok(()), |page| write_page(&page, &generator, &result, &verdict, config.as_ref()));
+    let page_written = documents.write_page(&generator, &result, &verdict, &servers);
+    let plot_written = documents.write_plot(&result, &verdict, &servers, &load);
     let printed = print(&if args.json { show::json(&result, &verdict) } else { show::text(&result, &verdict) });
     for warning in &verdict.warnings {
         out::note(format_args!("ordain: {warning}"));
     }
-    page_written?;
+    page_written.and(plot_written)?;
     if let Some(failure) = failure {
         return Err(failure.into());
     }
@@ -188,16 +200,41 @@ fn finish_log(args: &Args, generator: &mut Generator, config: Option<&Config>, v
     }
 }
 
-fn write_page(
-    page: &Output,
-    generator: &Generator,
-    result: &LoadResult,
-    verdict: &Assessment,
-    config: Option<&Config>,
-) -> Result<(), Error> {
-    let (Some(log), Some(timeline)) = (generator.files().kept(), generator.files().timeline()) else { return Ok(()) };
-    let html = report::Page { result, verdict, log, timeline, config }.html().map_err(Error::no)?;
-    Ok(page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?)
+/// The files that are written whole, after the run.
+struct Documents {
+    page: Option<Output>,
+    plot: Option<Output>,
+}
+
+impl Documents {
+    fn write_page(
+        &self,
+        generator: &Generator,
+        result: &LoadResult,
+        verdict: &Assessment,
+        servers: &Servers,
+    ) -> Result<(), Error> {
+        let files = generator.files();
+        let (Some(page), Some(log), Some(timeline)) = (&self.page, files.kept(), files.timeline()) else {
+            return Ok(());
+        };
+        write_whole(page, &report::Page { result, verdict, log, timeline, servers }.html().map_err(Error::no)?)
+    }
+
+    fn write_plot(
+        &self,
+        result: &LoadResult,
+        verdict: &Assessment,
+        servers: &Servers,
+        load: &Load,
+    ) -> Result<(), Error> {
+        let Some(plot) = &self.plot else { return Ok(()) };
+        write_whole(plot, &capacity::picture(result, verdict, servers, load).svg().map_err(Error::no)?)
+    }
+}
+
+fn write_whole(output: &Output, text: &str) -> Result<(), Error> {
+    Ok(output.whole(|mut file| file.write_all(text.as_bytes()).map_err(|error| output.failed(error)))?)
 }
 
 /// All that went wrong in a run: in the measurement, the cluster, the targets and the output files.
@@ -300,14 +337,15 @@ fn server_events(config: &Config) -> Vec<(Timestamp, String)> {
 }
 
 /// Checks the output files that the flags name; they are opened when the run begins.
-fn files(args: &Args, load: Load) -> Result<(Files, Option<Output>), Error> {
+fn files(args: &Args, load: Load) -> Result<(Files, Documents), Error> {
     let plan =
         |flag, path: &Option<PathBuf>, kind| path.as_deref().map(|path| Output::plan(flag, path, kind)).transpose();
     let trace = plan("--trace", &args.trace, Kind::Trace)?;
     let log = plan("--hist", &args.hist, Kind::Log)?;
     let page = plan("--report", &args.report, Kind::Report)?;
-    Output::apart(&trace.iter().chain(&log).chain(&page).collect::<Vec<_>>())?;
-    Ok((Files::default().trace(trace).log(log).describe(load).keep(page.is_some()), page))
+    let plot = plan("--plot", &args.plot, Kind::Picture)?;
+    Output::apart(&trace.iter().chain(&log).chain(&page).chain(&plot).collect::<Vec<_>>())?;
+    Ok((Files::default().trace(trace).log(log).describe(load).keep(page.is_some()), Documents { page, plot }))
 }
 
 /// An unwritable file is a usage or permission error.
@@ -318,98 +356,6 @@ impl From<OutputError> for Error {
             _ => Self::usage(error),
         }
     }
-}
-
-/// Runs one phase with a progress bar, and accounts the processor time from the end of its warm-up on.
-///
-/// # Errors
-/// If the trace or the log cannot be opened.
-pub fn one(
-    generator: &mut Generator,
-    phase: Phase,
-    processes: &Processes,
-    stop: &Interrupt,
-) -> Result<Report, LoadError> {
-    run_until_lost(generator, phase, processes, stop, &|_| false)
-}
-
-/// As [`one`], but ends as soon as the phase `is_lost`.
-fn run_until_lost(
-    generator: &mut Generator,
-    phase: Phase,
-    processes: &Processes,
-    stop: &Interrupt,
-    is_lost: &dyn Fn(&Progress) -> bool,
-) -> Result<Report, LoadError> {
-    let bar = Bar::new();
-    let mut cpu_after_warmup = None;
-    let lost = Cell::new(false);
-    let must_end = || stop.is_set() || lost.get();
-    let mut report = generator.run(phase, &must_end, &mut |progress| {
-        if cpu_after_warmup.is_none() && progress.elapsed >= phase.warmup {
-            cpu_after_warmup = Some(processes.seconds());
-        }
-        lost.set(lost.get() || is_lost(progress));
-        bar.show(progress);
-    })?;
-    bar.clear();
-    report.cpu_seconds = cpu_after_warmup.map(|before| processes.since(&before)).unwrap_or_default();
-    Ok(report)
-}
-
-/// Runs the steps that the search asks for, for `time` in all. The conditions are those of the step that is reported.
-fn search(
-    generator: &mut Generator,
-    first_rate: f64,
-    time: Span,
-    targets: Targets,
-    processes: &Processes,
-    stop: &Interrupt,
-) -> Result<(LoadResult, Conditions), LoadError> {
-    let end = clock::monotonic().plus(time);
-    let mut tried = Vec::new();
-    let mut result = LoadResult::default();
-    let mut conditions = Conditions::default();
-    let mut duplicates = 0;
-    let mut contradictions = 0;
-    while let Some((phase, confirms)) = search::next(first_rate, &tried, time, end.since(clock::monotonic())) {
-        // A step that cannot pass any more leaves its time to the next, and spares the cluster.
-        let planned = phase.rate * seconds(phase.duration);
-        let was_swamped = Cell::new(false);
-        let is_lost = |progress: &Progress| {
-            was_swamped.set(was_swamped.get() || targets.is_swamped(progress));
-            was_swamped.get() || targets.is_lost(progress.failed, planned)
-        };
-        let report = run_until_lost(generator, phase, processes, stop, &is_lost)?;
-        let must_end = stop.is_set() || generator.has_failed();
-        let missed = if must_end {
-            Some("interrupted".to_owned())
-        } else if was_swamped.get() {
-            Some("the answers fell more than one second behind the requests".to_owned())
-        } else if let Some(Remark::Flaw(mostly_declined)) = assessment::declines(&report) {
-            Some(mostly_declined)
-        } else {
-            targets.step(&report, phase.duration)
-        };
-        duplicates += report.duplicates;
-        contradictions += report.contradictions;
-        let passed = missed.is_none();
-        tried.push(Tried { rate: phase.rate, confirms, passed, ordered: report.ordered_per_s });
-        result.steps.push(Step::of(phase.rate, confirms, &report, missed));
-        result.best = search::confirmed(&tried);
-        // The report is that of the best confirmed step, or of the latest step while none is confirmed.
-        if (passed && confirms) || result.best.is_none() {
-            result.report = report;
-            conditions = generator.conditions().clone();
-        }
-        if must_end {
-            break;
-        }
-    }
-    // An order that broke in any step is broken, whichever step is reported.
-    result.report.duplicates = duplicates;
-    result.report.contradictions = contradictions;
-    Ok((result, conditions))
 }
 
 /// The exit status. `missed` says that a target was missed, an output has failed, or the instance has changed.

@@ -4,30 +4,28 @@
 //! script.
 //! **Not here**: the results ([`ordain_workload::load::report`]), the charts ([`ordain_hist::plot`], [`charts`]).
 
-use std::fs;
-
 use ordain_hist::percentiles::{self, NAMES, Percentile, Percentiles, grouped};
 use ordain_hist::plot::{self, PlotError};
 use ordain_hist::series::Log;
-use ordain_server::config::{Config, Origin};
 use ordain_types::duration::readable;
 use ordain_workload::load::report::{Report, seconds};
 use ordain_workload::load::timeline::Timeline;
 use ordain_workload::output_file::REPORT_MARK;
 
 use super::assessment::{Assessment, server_rows};
-use super::breakdown;
-use super::charts;
-use super::incomplete;
+use super::machines::{self, Servers};
 use super::results::LoadResult;
 use super::show::{self, HICCUPS, NEVER_SENT};
+use super::{breakdown, capacity, charts, incomplete};
+use crate::out::escaped;
 
 /// Failovers that the page lists.
 const LISTED_MAX: usize = 10;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:1000px;margin:2em auto;padding:0 1em;color:#222;background:#fff}\
 h1{font-size:1.5em}h2{font-size:1.15em;margin-top:2em}table{border-collapse:collapse}td,th{padding:.2em .9em .2em 0;text-align:left;\
-vertical-align:top}td.n,th.n{text-align:right;font-variant-numeric:tabular-nums}tr{border-bottom:1px solid #ddd}\
+vertical-align:top}td.n,th.n{text-align:right;white-space:nowrap;\
+font-variant-numeric:tabular-nums}tr{border-bottom:1px solid #ddd}\
 svg{width:100%;height:auto}code{font-size:.92em;overflow-wrap:anywhere}.bad{color:#a00;font-weight:600}";
 
 /// What the page is made of.
@@ -36,7 +34,7 @@ pub(super) struct Page<'a> {
     pub(super) verdict: &'a Assessment,
     pub(super) log: &'a Log,
     pub(super) timeline: &'a Timeline,
-    pub(super) config: Option<&'a Config>,
+    pub(super) servers: &'a Servers,
 }
 
 impl Page<'_> {
@@ -44,25 +42,7 @@ impl Page<'_> {
     pub(super) fn html(&self) -> Result<String, PlotError> {
         let report = &self.result.report;
         let command: Vec<String> = std::env::args_os().map(|word| crate::out::quoted(&word)).collect();
-        let mut title = if report.ordered > 0 {
-            let rate = grouped(report.ordered_per_s.round());
-            let p99 = match report.offered_latency_us.p99() {
-                Percentile::Took(ns) => format!("p99 latency {}", readable(ns)),
-                Percentile::Lost => "too many lost requests to compute p99".to_owned(),
-                _ => "too few requests to compute p99".to_owned(),
-            };
-            let shortfall = match report.offered.saturating_sub(report.ordered) {
-                0 => String::new(),
-                count => format!("; {} of {} requests were not ordered", grouped(count), grouped(report.offered)),
-            };
-            format!("Throughput {rate}/s, {p99}{shortfall}")
-        } else {
-            "No request was ordered".to_owned()
-        };
-        // The heading is all that some readers take in.
-        for flaw in self.verdict.remarks.iter().filter(|remark| remark.is_flaw()) {
-            title += &format!("; {}", escaped(flaw.text()));
-        }
+        let title = escaped(&capacity::headline(self.result, self.verdict));
         let mut page = format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">{REPORT_MARK}\n\
              <meta name=\"viewport\" content=\"width=device-width\"><title>ordain load, {now}</title><style>{STYLE}</style></head><body>\n\
@@ -73,12 +53,12 @@ impl Page<'_> {
         for warning in &self.verdict.warnings {
             page += &format!("<p class=\"bad\">{}</p>\n", escaped(warning));
         }
+        if !self.result.steps.is_empty() {
+            page += &self.steps()?;
+        }
         page += &latencies(report, self.verdict.conditions.host_hiccups_us);
         page += &breakdown::html(report);
         page += &counts(report, self.verdict);
-        if !self.result.steps.is_empty() {
-            page += &self.steps();
-        }
         page += "<h2>Rate, refusals and failovers over time</h2>\n";
         page += &charts::svg(self.timeline, report.longest_gap_ms.by_server.len())?;
         page += "<p>A successful request is plotted at the time of its answer. A failed request is plotted at its \
@@ -89,30 +69,33 @@ impl Page<'_> {
             page += "<h2>Latency, measured from each request's scheduled time</h2>\n";
             page += &plot::svg(&[("latency".to_owned(), self.log.clone())])?;
         }
-        page += &self.settings();
-        page += &table("Load generator's machine", &machine());
+        page += &self.servers.html();
+        page += &table("Load generator's machine", &machines::own());
         Ok(page + "</body></html>\n")
     }
 
-    fn steps(&self) -> String {
-        let (best, confirmed) = show::best(self.result);
-        let mut text = format!(
-            "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The charts show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
-             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">lost<th class=\"n\">p99<th>result</tr>\n"
-        );
-        for step in &self.result.steps {
-            text += &format!(
-                "<tr><td>{}<td class=\"n\">{:.2}<td class=\"n\">{:.0}<td class=\"n\">{:.0}<td class=\"n\">{}<td class=\"n\">{}<td>{}</tr>\n",
-                step.kind(),
-                step.seconds,
-                step.rate,
-                step.ordered_per_s,
-                step.lost(),
-                step.offered_latency_us.p99(),
-                escaped(&step.verdict())
-            );
+    /// The capacity curve, the table of its steps, and the heading for the step that is shown in detail.
+    fn steps(&self) -> Result<String, PlotError> {
+        let mut text = "<h2>Capacity curve</h2>\n".to_owned();
+        text += &capacity::curve(self.result, self.verdict).svg()?;
+        text += "<table><tr><th>kind";
+        for title in ["seconds", "offered/s", "ordered/s", "lost", "p50", "p99", "p99.9"] {
+            text += &format!("<th class=\"n\">{title}");
         }
-        text + "</table>\n"
+        text += "<th>result</tr>\n";
+        for step in &self.result.steps {
+            let latency = step.offered_latency_us;
+            let counts = [grouped(step.rate), grouped(step.ordered_per_s.round()), grouped(step.lost())];
+            let times = [latency.p50(), latency.p99(), latency.p999()].map(|percentile| percentile.to_string());
+            text += &format!("<tr><td>{}<td class=\"n\">{:.2}", step.kind.name(), step.seconds);
+            text.extend(counts.iter().chain(&times).map(|cell| format!("<td class=\"n\">{cell}")));
+            text += &format!("<td>{}</tr>\n", escaped(&step.verdict()));
+        }
+        let best = show::best(self.result);
+        Ok(text
+            + &format!(
+                "</table>\n<h2>One step in detail</h2>\n<p>Best: {best}. The charts over time show all steps.</p>\n"
+            ))
     }
 
     /// The longest failovers, and the events that servers on this host know, in the order of time.
@@ -136,15 +119,6 @@ impl Page<'_> {
             }
         }
         if rows.is_empty() { String::new() } else { table("Failovers and events", &rows) }
-    }
-
-    /// The table of servers and of settings that differ from the defaults.
-    fn settings(&self) -> String {
-        let Some(config) = self.config else { return String::new() };
-        let servers = config.servers().iter().map(|server| (format!("server {}", server.id), server.host.clone()));
-        let set = config.rows().filter(|row| !matches!(row.origin, Origin::Default));
-        let set = set.map(|row| (row.key.to_owned(), row.value));
-        table("Servers and non-default settings", &servers.chain(set).collect::<Vec<_>>())
     }
 }
 
@@ -207,26 +181,6 @@ fn counts(report: &Report, verdict: &Assessment) -> String {
     table("Counts", &rows)
 }
 
-/// Describes this host.
-fn machine() -> Vec<(String, String)> {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let field = |text: &str, name: &str| {
-        let value =
-            text.lines().find_map(|line| line.strip_prefix(name)?.split_once(':').map(|(_, value)| value.trim()));
-        value.unwrap_or("unknown").to_owned()
-    };
-    let cores = std::thread::available_parallelism().map_or_else(|_| "unknown".to_owned(), |cores| cores.to_string());
-    [
-        ("host name", read("/proc/sys/kernel/hostname").trim().to_owned()),
-        ("CPU", format!("{}; usable cores: {cores}", field(&read("/proc/cpuinfo"), "model name"))),
-        ("memory", field(&read("/proc/meminfo"), "MemTotal")),
-        ("Linux", read("/proc/sys/kernel/osrelease").trim().to_owned()),
-        ("ordain", env!("CARGO_PKG_VERSION").to_owned()),
-    ]
-    .map(|(name, value)| (name.to_owned(), value))
-    .into()
-}
-
 fn table(title: &str, rows: &[(String, String)]) -> String {
     let mut text = format!("<h2>{title}</h2>\n<table>\n");
     for (name, value) in rows.iter().filter(|(_, value)| !value.is_empty()) {
@@ -238,10 +192,6 @@ fn table(title: &str, rows: &[(String, String)]) -> String {
 /// Now, in UTC.
 fn now() -> String {
     ordain_hist::time::utc(ordain_os::clock::realtime()).replace('T', " ") + " UTC"
-}
-
-fn escaped(text: &str) -> String {
-    plot::plain(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]
@@ -260,7 +210,7 @@ mod tests {
         let timeline = &Timeline::new(LocalTime::default());
         let mut verdict = Assessment::of(result, Course::default(), Targets::default(), Ids::of(true, 1));
         verdict.warnings.push("<script>alert(1)</script>".to_owned());
-        let page = Page { result, verdict: &verdict, log: &log, timeline, config: None };
+        let page = Page { result, verdict: &verdict, log: &log, timeline, servers: &Servers::default() };
         let html = page.html().unwrap();
         assert!(html.starts_with("<!doctype html>") && html.ends_with("</html>\n") && html.contains(REPORT_MARK));
         assert!(html.contains("<h1>No request was ordered</h1>") && html.contains("<td class=\"n\">-"), "{html}");

@@ -4,20 +4,62 @@ use ordain_hist::percentiles::{Percentiles, grouped};
 use ordain_workload::load::report::Report;
 use serde::Serialize;
 
-/// The result of a run or a search.
+/// The result of a run, a list of rates, or a search.
 #[derive(Debug, Default)]
 pub struct LoadResult {
-    /// The run, or the step that confirmed the best rate of a search (the last step, if none did).
+    /// The run, or the step of the best rate. Without one, it is the first step of a list or the last of a search.
     pub report: Report,
-    /// The steps of a search.
+    /// The steps of a list or a search.
     pub steps: Vec<Step>,
-    /// The highest confirmed rate; `None` if there is none, or nothing was searched.
+    /// The highest rate that a search has confirmed, or up to which all rates of a list have passed.
     pub best: Option<f64>,
+    /// The ceiling of a search, if it had one.
+    pub ceiling: Option<f64>,
 }
 
-/// One step of a search.
+impl LoadResult {
+    /// Whether the steps are those of a list of rates.
+    pub(super) fn is_list(&self) -> bool {
+        self.steps.first().is_some_and(|step| step.kind == StepKind::Listed)
+    }
+
+    /// The lowest rate above the best that was missed in a step of full length.
+    pub(super) fn lowest_missed(&self) -> Option<f64> {
+        let deciding = self.steps.iter().filter(|step| matches!(step.kind, StepKind::Confirmation | StepKind::Listed));
+        let missed = deciding.filter(|step| !step.passed && !step.is_interrupted).map(|step| step.rate);
+        missed.filter(|rate| Some(*rate) > self.best).reduce(f64::min)
+    }
+}
+
+/// What a step is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepKind {
+    /// A short step of a search.
+    Estimate,
+    /// A long step of a search.
+    Confirmation,
+    /// A step after a search, which only adds a point to the curve.
+    Curve,
+    /// A rate of the user's list.
+    Listed,
+}
+
+impl StepKind {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Estimate | Self::Listed => "step",
+            Self::Confirmation => "confirmation",
+            Self::Curve => "curve",
+        }
+    }
+}
+
+/// One step of a list or a search.
 #[derive(Clone, Debug, Serialize)]
 pub struct Step {
+    /// What it is for.
+    pub kind: StepKind,
     /// Requests a second offered.
     pub rate: f64,
     /// Requests a second ordered.
@@ -39,12 +81,16 @@ pub struct Step {
     pub seconds: f64,
     /// Whether it is one of the long steps, which alone decide the result.
     pub confirmation: bool,
+    /// Whether it was ended from outside, and so says nothing about its rate.
+    #[serde(skip)]
+    pub is_interrupted: bool,
 }
 
 impl Step {
-    pub(super) fn of(rate: f64, confirmation: bool, report: &Report, missed: Option<String>) -> Self {
+    pub(super) fn of(rate: f64, kind: StepKind, report: &Report, missed: Option<String>) -> Self {
         Self {
-            rate: rate.round(),
+            kind,
+            rate: rounded(rate),
             ordered_per_s: report.ordered_per_s,
             p99_us: report.latency_us.p99,
             offered_latency_us: report.offered_latency_us,
@@ -53,7 +99,8 @@ impl Step {
             passed: missed.is_none(),
             missed,
             seconds: report.seconds,
-            confirmation,
+            confirmation: kind == StepKind::Confirmation,
+            is_interrupted: false,
         }
     }
 
@@ -62,13 +109,14 @@ impl Step {
         self.refused + self.unanswered
     }
 
-    pub(super) const fn kind(&self) -> &'static str {
-        if self.confirmation { "confirmation" } else { "step" }
-    }
-
     pub(super) fn verdict(&self) -> String {
         self.missed.as_ref().map_or_else(|| "passed".to_owned(), |why| format!("missed: {why}"))
     }
+}
+
+/// A rate as it is reported: a whole number, unless it is very low.
+pub(super) fn rounded(rate: f64) -> f64 {
+    if rate < 10.0 { (rate * 100.0).round() / 100.0 } else { rate.round() }
 }
 
 /// What to add wherever requests are called unanswered.

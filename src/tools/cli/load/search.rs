@@ -5,14 +5,15 @@
 //! rate that failed is tried again once two steps below it have passed.
 //! **Long steps decide.** A short step can also be lucky. So most of the time goes to steps eight times as long, which
 //! begin just under the estimate, back off while they fail, and then close in from below.
-//! **Invariants.** The result has passed a long step, and no long step has failed at or below it. [`next`] depends on
-//! its arguments alone.
-//! **Not here**: running a step ([`super`]), judging it ([`super::targets`]).
+//! **Invariants.** The result has passed a long step, and no long step has failed at or below it. No step exceeds the
+//! ceiling. [`next`] depends on its arguments alone.
+//! **Not here**: running a step ([`super::steps`]), judging it ([`super::targets`]).
 
 use std::time::Duration;
 
 use ordain_types::Span;
 use ordain_workload::load::Phase;
+use ordain_workload::load::report::{float, seconds};
 use ordain_workload::load::workload::Workload;
 
 /// First rate tried.
@@ -36,6 +37,29 @@ const WARMUP_LONG: f64 = 0.1;
 const SHORT_MIN: f64 = 0.1;
 /// A step has at least about this many requests, since fewer have no 99th percentile.
 const REQUESTS_MIN: f64 = 125.0;
+/// The share of the time that is kept for a curve, and the rates of its steps as shares of the result.
+const CURVE: f64 = 0.2;
+const CURVE_RATES: [f64; 4] = [0.15, 0.35, 0.55, 0.75];
+
+/// The rates that a search may try.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scope {
+    first: f64,
+    ceiling: f64,
+}
+
+impl Scope {
+    pub(super) fn new(workload: Option<&Workload>, ceiling: Option<f64>) -> Self {
+        let first = if matches!(workload, Some(Workload::Service(_))) { FIRST_FOR_SERVICE } else { FIRST };
+        let ceiling = ceiling.unwrap_or(f64::INFINITY);
+        Self { first: first.min(ceiling), ceiling }
+    }
+
+    /// The rate that is `factor` above one that has `passed`, up to the ceiling; `None` if that was the ceiling.
+    fn above(self, passed: f64, factor: f64) -> Option<f64> {
+        (passed < self.ceiling).then(|| (passed * factor).min(self.ceiling))
+    }
+}
 
 /// A step that was run.
 #[derive(Clone, Copy, Debug)]
@@ -48,9 +72,19 @@ pub(super) struct Tried {
     pub(super) ordered: f64,
 }
 
-/// The rate of the first step.
-pub(super) fn first_rate(workload: Option<&Workload>) -> f64 {
-    if matches!(workload, Some(Workload::Service(_))) { FIRST_FOR_SERVICE } else { FIRST }
+/// How much of the `whole` time goes to the search, if [`curve`] follows it.
+pub(super) fn time_before_curve(whole: Span) -> Span {
+    span(seconds(whole) * (1.0 - CURVE))
+}
+
+/// The steps that show the latency below the highest rate that has passed, since those of a search crowd around it.
+/// They fit into what is `left` of the `whole` time.
+pub(super) fn curve(tried: &[Tried], whole: Span, left: Span) -> Vec<Phase> {
+    let Some(top) = confirmed(tried).or(Bounds::of_short_steps(tried).passed) else { return Vec::new() };
+    let length = (seconds(left) / float(CURVE_RATES.len() as u64)).min(seconds(whole) * LONG);
+    let rates = CURVE_RATES.into_iter().map(|share| (top * share).ceil());
+    // A step needs a few requests even for its median.
+    rates.filter(|rate| rate * length >= 10.0).map(|rate| phase(rate, length, WARMUP_SHORT)).collect()
 }
 
 /// The result so far.
@@ -60,8 +94,8 @@ pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
 
 /// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is
 /// `left` of the `whole` time.
-pub(super) fn next(first: f64, tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, bool)> {
-    let [whole, left] = [whole, left].map(|span| Duration::from_nanos(span.get()).as_secs_f64());
+pub(super) fn next(scope: Scope, tried: &[Tried], whole: Span, left: Span) -> Option<(Phase, bool)> {
+    let [whole, left] = [whole, left].map(seconds);
     let short = (whole * SHORT).max(SHORT_MIN);
     let long = (whole * LONG).max(2.0 * short);
     // Another short step must fit into the share of the time for the estimate, and none follows a long step.
@@ -69,21 +103,21 @@ pub(super) fn next(first: f64, tried: &[Tried], whole: Span, left: Span) -> Opti
     let passed = Bounds::of_short_steps(tried).passed;
     // Until a rate has passed, there is nothing to confirm, however late it is.
     if (has_time || passed.is_none())
-        && let Some(rate) = estimate(first, tried)
+        && let Some(rate) = estimate(scope, tried)
     {
         let length = short.max(REQUESTS_MIN / rate);
         return (length <= left).then(|| (phase(rate, length, WARMUP_SHORT), false));
     }
-    let step = long_step(tried, passed?, long, left)?;
+    let step = long_step(scope, tried, passed?, long, left)?;
     Some((step, true))
 }
 
 /// The next long step, if one is needed and fits. `passed` is the highest rate that has passed a short step.
 /// `usual_length` and `left` are seconds.
-fn long_step(tried: &[Tried], passed: f64, usual_length: f64, left: f64) -> Option<Phase> {
+fn long_step(scope: Scope, tried: &[Tried], passed: f64, usual_length: f64, left: f64) -> Option<Phase> {
     // A long step needs at least half of its usual length, so with less time than this no other can follow it.
     let is_last = left < 1.5 * usual_length;
-    let rate = confirmation(tried, passed, is_last)?;
+    let rate = confirmation(scope, tried, passed, is_last)?;
     // The last step may be shorter than the others, if it still has enough requests.
     let time_for_requests = REQUESTS_MIN / rate;
     let length_min = (usual_length / 2.0).max(time_for_requests);
@@ -93,9 +127,12 @@ fn long_step(tried: &[Tried], passed: f64, usual_length: f64, left: f64) -> Opti
 
 /// A step of `length` seconds, of which the share `warmup` is not measured.
 fn phase(rate: f64, length: f64, warmup: f64) -> Phase {
-    // Whole milliseconds, since messages name them.
-    let span = |seconds| Span::millis(u64::try_from(Duration::from_secs_f64(seconds).as_millis()).unwrap_or(0));
     Phase { rate, warmup: span(length * warmup), duration: span(length * (1.0 - warmup)) }
+}
+
+/// Whole milliseconds, since messages name them.
+fn span(seconds: f64) -> Span {
+    Span::millis(u64::try_from(Duration::from_secs_f64(seconds).as_millis()).unwrap_or(0))
 }
 
 /// What some steps show about the highest rate.
@@ -123,12 +160,12 @@ impl Bounds {
 }
 
 /// The rate of the next short step; `None` if the estimate is good enough.
-fn estimate(first: f64, tried: &[Tried]) -> Option<f64> {
+fn estimate(scope: Scope, tried: &[Tried]) -> Option<f64> {
     let bounds = Bounds::of_short_steps(tried);
     match (bounds.passed, bounds.failed) {
-        (None, None) => Some(first),
+        (None, None) => Some(scope.first),
         (None, Some(failed)) => Some(failed / STRIDE),
-        (Some(passed), None) => Some(passed * STRIDE),
+        (Some(passed), None) => scope.above(passed, STRIDE),
         (Some(passed), Some(failed)) => {
             let has_failed_rate = |step: &&Tried| step.rate.total_cmp(&failed).is_eq();
             let steps_since = tried.iter().rev().take_while(|step| !has_failed_rate(step)).count();
@@ -144,10 +181,11 @@ fn estimate(first: f64, tried: &[Tried]) -> Option<f64> {
 }
 
 /// The rate of the next long step; `None` if the result is exact enough. After the `last` there is no time for another.
-fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
+fn confirmation(scope: Scope, tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
     let steps = tried.iter().filter(|step| step.confirms).count();
     let bounds = Bounds::of_long_steps(tried);
     match (bounds.passed, bounds.failed) {
+        (None, None) if estimate >= scope.ceiling => Some(scope.ceiling),
         // Begin just under the estimate, or well under it if there is only this one try.
         (None, None) => Some(estimate * if last { 0.8 } else { 0.95 }),
         (None, Some(failed)) => {
@@ -157,27 +195,33 @@ fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
             Some(carried * if last || steps > 2 { 0.7 } else { 0.85 })
         }
         // No long step has failed, so go up. If two have passed, the estimate was too low, so go up faster.
-        (Some(passed), None) => Some(passed * if steps > 1 { 1.3 } else { 1.15 }),
+        (Some(passed), None) => scope.above(passed, if steps > 1 { 1.3 } else { 1.15 }),
         (Some(passed), Some(failed)) => (failed / passed >= CLOSE_LONG).then(|| (passed * failed).sqrt()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use ordain_workload::load::report::seconds;
-
     use super::*;
+
+    const OPEN: Scope = Scope { first: FIRST, ceiling: f64::INFINITY };
 
     /// Searches a cluster whose steps pass as `passes(rate, seconds)` says, and checks the invariants.
     fn search(whole: Span, passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
-        search_within(f64::MAX, whole, passes)
+        search_within(OPEN, f64::MAX, whole, passes)
     }
 
     /// The same, for a cluster that orders at most `capacity` requests a second.
-    fn search_within(capacity: f64, whole: Span, mut passes: impl FnMut(f64, f64) -> bool) -> Option<f64> {
+    fn search_within(
+        scope: Scope,
+        capacity: f64,
+        whole: Span,
+        mut passes: impl FnMut(f64, f64) -> bool,
+    ) -> Option<f64> {
         let mut tried = Vec::new();
         let mut left = whole;
-        while let Some((Phase { rate, warmup, duration }, confirms)) = next(FIRST, &tried, whole, left) {
+        while let Some((Phase { rate, warmup, duration }, confirms)) = next(scope, &tried, whole, left) {
+            assert!(rate <= scope.ceiling, "{rate}");
             left = Span::new(left.get().checked_sub(warmup.get() + duration.get()).expect("the step fits"));
             assert!(!confirms || seconds(duration) >= 0.08 * seconds(whole), "{duration} of {whole}");
             assert!(rate * seconds(duration) >= 99.0, "{rate} for {duration}");
@@ -221,7 +265,7 @@ mod tests {
     fn failed_long_step_backs_off_below_what_was_ordered() {
         // Queues absorb a short step at twice the capacity.
         let passes = |rate, seconds| rate <= if seconds < 1.0 { 200_000.0 } else { 100_000.0 };
-        let best = search_within(100_000.0, Span::secs(10), passes);
+        let best = search_within(OPEN, 100_000.0, Span::secs(10), passes);
         assert!(best.is_some_and(|best| best > 55_000.0), "{best:?}");
     }
 
@@ -250,7 +294,26 @@ mod tests {
 
     #[test]
     fn no_step_is_begun_that_does_not_fit() {
-        assert!(next(FIRST, &[], Span::secs(40), Span::millis(999)).is_none());
-        assert!(next(FIRST, &[], Span::secs(40), Span::secs(1)).is_some());
+        assert!(next(OPEN, &[], Span::secs(40), Span::millis(999)).is_none());
+        assert!(next(OPEN, &[], Span::secs(40), Span::secs(1)).is_some());
+    }
+
+    #[test]
+    fn a_search_ends_at_its_ceiling_or_at_a_limit_below_that() {
+        for ceiling in [300.0, 10_000.0, 50_000.0, 140_000.0, 900_000.0] {
+            let scope = Scope::new(None, Some(ceiling));
+            let best = search_within(scope, f64::MAX, Span::secs(30), |rate, _| rate <= 137_000.0).unwrap();
+            let expected = if ceiling < 137_000.0 { ceiling..=ceiling } else { 137_000.0 / 1.1..=137_000.0 };
+            assert!(expected.contains(&best), "{best} under {ceiling}");
+        }
+    }
+
+    #[test]
+    fn the_steps_of_a_curve_lie_below_the_result_and_fit_the_time_that_is_left() {
+        let tried = [Tried { rate: 1_000.0, confirms: true, passed: true, ordered: 1_000.0 }];
+        let steps = curve(&tried, Span::secs(10), Span::secs(2));
+        assert!(steps.len() == 4 && steps.iter().all(|step| step.rate < 1_000.0));
+        assert!(steps.iter().map(|step| step.warmup.get() + step.duration.get()).sum::<u64>() <= Span::secs(2).get());
+        assert!(curve(&[], Span::secs(10), Span::secs(2)).is_empty());
     }
 }

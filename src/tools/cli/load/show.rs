@@ -12,9 +12,8 @@ use ordain_workload::load::report::{HELD_BACK, Report, seconds};
 use serde::Serialize;
 
 use super::assessment::{Assessment, server_rows};
-use super::breakdown;
-use super::incomplete;
 use super::results::{LoadResult, Step, never_sent};
+use super::{breakdown, capacity, incomplete};
 
 /// Progress on a terminal; silent elsewhere.
 #[derive(Debug)]
@@ -88,27 +87,17 @@ struct Json<'a> {
 
 /// The result for programs.
 pub(super) fn json(result: &LoadResult, verdict: &Assessment) -> String {
-    let json = Json { report: &result.report, best_rate: result.best.map(f64::round), steps: &result.steps, verdict };
+    let json = Json { report: &result.report, best_rate: result.best, steps: &result.steps, verdict };
     serde_json::to_string(&json).expect("a report has string keys only") + "\n"
 }
 
 /// The result for people.
 pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
     let mut text = String::new();
-    for step in &result.steps {
-        let kind = step.kind();
-        let p99 = step.offered_latency_us.p99();
-        let lost = grouped(step.lost());
-        let Step { rate, ordered_per_s, seconds, .. } = step;
-        let [rate, ordered_per_s] = [rate.round(), ordered_per_s.round()].map(grouped);
-        let numbers = format!(
-            "{rate:>10}/s offered {ordered_per_s:>10}/s ordered in {seconds:>5.2} s {lost:>7} lost   p99 {p99:>7}"
-        );
-        text += &format!("{kind:<13} {numbers}   {}\n", step.verdict());
-    }
     if !result.steps.is_empty() {
-        let (rate, confirmation) = best(result);
-        text += &format!("best step     {rate}{confirmation}\n\n");
+        text += &format!("result        {}\n", capacity::headline(result, verdict));
+        text.extend(result.steps.iter().map(step_line));
+        text += &format!("best step     {}\n\n", best(result));
     }
     text += &table_under(&result.report, &verdict.conditions);
     text += &breakdown::text(&result.report);
@@ -120,24 +109,36 @@ pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
     text
 }
 
-/// The result of a search, and the rest of the sentence: what confirmed it.
-pub(super) fn best(result: &LoadResult) -> (String, String) {
-    let Some(best) = result.best else {
-        return (
-            "none".to_owned(),
-            ": no rate passed a full-length step. The results are from the last step".to_owned(),
-        );
-    };
-    let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
-    let above = failed.filter(|rate| *rate > best).reduce(f64::min);
-    let above = above.map_or_else(
-        || "no higher rate was tested for the full duration".to_owned(),
-        |rate| format!("{}/s missed the targets", grouped(rate)),
-    );
-    (
-        format!("{}/s", grouped(best.round())),
-        format!(", sustained for {:.1} s ({above}). The results are from the best step", result.report.seconds),
+fn step_line(step: &Step) -> String {
+    let Step { kind, rate, ordered_per_s, seconds, offered_latency_us: latency, .. } = step;
+    let [rate, ordered_per_s] = [*rate, ordered_per_s.round()].map(grouped);
+    let lost = grouped(step.lost());
+    format!(
+        "{:<13} {rate:>10}/s offered {ordered_per_s:>10}/s ordered in {seconds:>5.2} s {lost:>7} lost   p99 {:>7}   \
+         p99.9 {:>7}   {}\n",
+        kind.name(),
+        latency.p99(),
+        latency.p999(),
+        step.verdict()
     )
+}
+
+/// The best rate of a list or a search, what confirmed it, and which step the detailed results are from.
+pub(super) fn best(result: &LoadResult) -> String {
+    let Some(best) = result.best else {
+        let why = if result.is_list() {
+            "the lowest rate did not pass. The results are from that step"
+        } else {
+            "no rate passed a full-length step. The results are from the search's last step"
+        };
+        return format!("none: {why}");
+    };
+    let above = match result.lowest_missed() {
+        Some(rate) => format!("{}/s missed the targets", grouped(rate)),
+        None => "no higher rate was tested for the full duration".to_owned(),
+    };
+    let seconds = result.report.seconds;
+    format!("{}/s, sustained for {seconds:.1} s ({above}). The results are from the best step", grouped(best))
 }
 
 /// Why a request may time out before it is sent.
@@ -272,6 +273,7 @@ pub fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = Vec::new();
     // Silent servers cause backpressure too, and a lower rate would not help.
     if !report.is_unanswered() {
+        warnings.extend(stall(report));
         warnings.extend(refusals(report));
     }
     warnings.extend(silence(report));
@@ -289,6 +291,24 @@ pub fn warnings(report: &Report) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// Whether requests were lost while nothing succeeded for a long time. A cluster that is merely overloaded goes on
+/// ordering what it can.
+fn has_stalled(report: &Report) -> bool {
+    const GAP_MIN_MS: f64 = 1_000.0;
+    report.ordered < report.offered && report.longest_gap_ms.overall >= GAP_MIN_MS
+}
+
+/// A warning if the run had a stall that cost requests.
+fn stall(report: &Report) -> Option<String> {
+    has_stalled(report).then(|| {
+        format!(
+            "no request succeeded for {}. A high rate seldom causes such a gap, so look for an outage or a stalled \
+             disk, archive or participant: run `ordain status`, and read the servers' logs for that time",
+            of_millis(report.longest_gap_ms.overall)
+        )
+    })
 }
 
 /// A warning if most of the p99 latency passed before the requests were sent.
@@ -320,19 +340,35 @@ fn late_sends(report: &Report) -> Option<String> {
 #[must_use]
 pub fn refusals(report: &Report) -> Option<String> {
     let refused: u64 = report.refused.values().sum();
-    let named = |(name, count): (&&'static str, &u64)| match remedy(name) {
+    // A stall has its own warning, and a lower rate would not have helped.
+    let advice = |name: &str| remedy(name).filter(|_| !(has_stalled(report) && is_backpressure(name)));
+    let named = |(name, count): (&&'static str, &u64)| match advice(name) {
         Some(remedy) => format!("{} with reason {name} ({remedy})", grouped(count)),
         None => format!("{} with reason {name}", grouped(count)),
     };
     let reasons: Vec<String> = report.refused.iter().map(named).collect();
-    let other_causes = if report.refused.contains_key(Refusal::Overloaded.name()) { ALSO_OVERLOADS } else { "" };
+    let other_causes = if has_stalled(report) && report.refused.keys().any(|name| is_backpressure(name)) {
+        SEE_STALL
+    } else if report.refused.contains_key(Refusal::Overloaded.name()) {
+        ALSO_OVERLOADS
+    } else {
+        ""
+    };
     let [count, offered] = [refused, report.offered].map(grouped);
     (refused > 0).then(|| format!("{count} of {offered} requests were refused: {}{other_causes}", reasons.join("; ")))
+}
+
+/// Whether requests end for this reason if the cluster does not keep up, for whatever cause.
+fn is_backpressure(reason: &str) -> bool {
+    [HELD_BACK, Refusal::Overloaded.name(), Refusal::WindowExceeded.name()].contains(&reason)
 }
 
 /// The causes of `overloaded` that a lower rate does not fix.
 const ALSO_OVERLOADS: &str =
     ". Overload can also come from other clients or a slow server, disk or archive; see `ordain status --details`";
+
+/// What stands in place of the advice to lower the rate, after a stall.
+const SEE_STALL: &str = ". The servers refuse requests during a stall; `ordain status` and their logs name its cause";
 
 /// A warning if requests were unanswered.
 fn silence(report: &Report) -> Option<String> {
@@ -492,5 +528,15 @@ mod tests {
         assert!(text.contains("--clients below ledger.sessions_per_key, or wait"), "{text}");
         assert!(!text.contains('\n') && !text.contains("  "), "{text}");
         assert_eq!(refusals(&Report::default()), None);
+    }
+
+    #[test]
+    fn refusals_during_a_stall_are_not_blamed_on_the_rate() {
+        let refused = [(Refusal::Overloaded.name(), 1_500), (HELD_BACK, 300)].into();
+        let mut report = Report { offered: 2_700, ordered: 900, refused, ..Report::default() };
+        assert!(warnings(&report).concat().contains("lower --rate"));
+        report.longest_gap_ms.overall = 6_000.0;
+        let said = warnings(&report).join("\n");
+        assert!(said.starts_with("no request succeeded for 6.00 s") && !said.contains("--rate"), "{said}");
     }
 }

@@ -1,12 +1,12 @@
 //! The thresholds that decide a load's exit status, and whether a step of a search has passed.
 //!
 //! **Why a latency target implies a share.** Lost requests count as the slowest ([`ordain_hist::percentiles`]), so no
-//! p99 is met if more than 1 % are lost.
+//! p99 is met if more than 1 % are lost, and no p99.9 if more than 0.1 % are.
 //! **Not here**: which rates are tried (`search`).
 
 use std::str::FromStr;
 
-use ordain_hist::percentiles::grouped;
+use ordain_hist::percentiles::{Percentile, Percentiles, grouped};
 use ordain_types::Span;
 use ordain_types::duration::exact;
 use ordain_types::duration::readable;
@@ -14,7 +14,7 @@ use ordain_workload::load::Progress;
 use ordain_workload::load::report::{Report, float, micros, seconds};
 use serde::{Serialize, Serializer};
 
-use super::results::{LoadResult, never_sent, refused_counts};
+use super::results::{LoadResult, Step, StepKind, never_sent, refused_counts};
 
 /// A share of the offered requests, in percent.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -44,14 +44,46 @@ impl Share {
     }
 }
 
+/// A target for one percentile of the latency.
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
+    pub(super) name: &'static str,
+    pub(super) most: Span,
+    flag: &'static str,
+    /// The requests that must be within the limit.
+    share: Share,
+    measured: fn(Percentiles) -> Percentile,
+}
+
+impl Limit {
+    /// Whether a run had too few requests for this percentile, so that their maximum stands in.
+    pub(super) fn has_too_few(self, report: &Report) -> bool {
+        (self.measured)(report.offered_latency_us) == Percentile::TooFew
+    }
+
+    /// Why the target was missed; `None` if it was met.
+    fn missed_in(self, report: &Report) -> Option<String> {
+        let Self { name, most, measured, .. } = self;
+        let latency = report.offered_latency_us;
+        let Some(ns) = measured(latency.or_max()).ns() else { return Some(shortfall(report)) };
+        let what = match measured(latency).ns() {
+            Some(_) => name.to_owned(),
+            None => format!("the maximum latency (used because there were too few requests to compute {name})"),
+        };
+        (ns > most.get()).then(|| format!("{what} is {}, above the target of {}", readable(ns), exact(most)))
+    }
+}
+
 /// What a run must achieve.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Targets {
     #[serde(rename = "p99_us", serialize_with = "in_micros")]
     p99: Option<Span>,
+    #[serde(rename = "p999_us", serialize_with = "in_micros", skip_serializing_if = "Option::is_none")]
+    p999: Option<Span>,
     #[serde(rename = "ordered_percent")]
     ordered: Option<Share>,
-    /// The measured time of a run at one rate; `None` for a search.
+    /// The measured time at each rate; `None` for a search.
     #[serde(skip)]
     duration: Option<Span>,
 }
@@ -62,24 +94,37 @@ fn in_micros<S: Serializer>(span: &Option<Span>, serializer: S) -> Result<S::Ok,
 
 impl Targets {
     /// Without a `duration` these are the targets of a search, which have defaults.
-    pub(super) fn new(p99: Option<Span>, ordered: Option<Share>, duration: Option<Span>) -> Self {
-        match duration {
-            Some(_) => Self { p99, ordered, duration },
-            None => Self { p99: p99.or(Some(Span::millis(10))), ordered: ordered.or(Some(Share(100.0))), duration },
+    pub(super) fn new(p99: Option<Span>, p999: Option<Span>, ordered: Option<Share>, duration: Option<Span>) -> Self {
+        let mut targets = Self { p99, p999, ordered, duration };
+        if duration.is_none() {
+            targets.ordered.get_or_insert(Share(100.0));
+            // Beside a lenient target for p99.9, this default would decide the search.
+            if p999.is_none() {
+                targets.p99.get_or_insert(Span::millis(10));
+            }
         }
+        targets
+    }
+
+    /// The targets for the latency.
+    pub(super) fn limits(&self) -> impl Iterator<Item = Limit> {
+        let limit = |most: Option<Span>, name, flag, percent, measured| {
+            most.map(|most| Limit { name, most, flag, share: Share(percent), measured })
+        };
+        let p99 = limit(self.p99, "p99", "--target-p99", 99.0, Percentiles::p99 as fn(_) -> _);
+        p99.into_iter().chain(limit(self.p999, "p99.9", "--target-p999", 99.9, Percentiles::p999))
     }
 
     /// The targets in words; `None` if there are none.
     pub(super) fn text(&self) -> Option<String> {
-        let p99 = self.p99.map(|p99| format!("p99 within {}", exact(p99)));
+        let limits = self.limits().map(|limit| format!("{} within {}", limit.name, exact(limit.most)));
         let ordered = self.ordered.map(|Share(percent)| format!("{percent} % ordered"));
-        p99.into_iter().chain(ordered).reduce(|p99, ordered| format!("{p99}, {ordered}"))
+        limits.chain(ordered).reduce(|all, next| format!("{all}, {next}"))
     }
 
     /// Whether a step of `planned` requests can no longer pass, now that so many have `failed`.
     pub(super) fn is_lost(&self, failed: u64, planned: f64) -> bool {
-        let misses_p99 = self.p99.is_some() && Share(99.0).is_missed(failed, planned);
-        misses_p99 || self.ordered.is_some_and(|share| share.is_missed(failed, planned))
+        self.limits().map(|limit| limit.share).chain(self.ordered).any(|share| share.is_missed(failed, planned))
     }
 
     /// Whether so many requests wait that a step cannot keep the latency target. Going on would only lengthen the
@@ -88,39 +133,59 @@ impl Targets {
         // Requests in flight, divided by the rate, are seconds of load that wait. All beyond the target are late.
         // A p99 allows 1 % of the step to be late; this asks for twice that, and for at least a second.
         let late_s = (0.02 * seconds(progress.planned)).max(1.0);
-        self.p99.is_some_and(|p99| float(progress.in_flight as u64) > progress.rate * (seconds(p99) + late_s))
+        let waiting = float(progress.in_flight as u64);
+        self.limits().any(|limit| waiting > progress.rate * (seconds(limit.most) + late_s))
     }
 
-    /// Why a step of a search missed the targets, if it did.
+    /// Why a step of a search or of a list missed the targets, if it did.
     pub(super) fn step(&self, report: &Report, duration: Span) -> Option<String> {
+        if self.text().is_none() {
+            return is_missed(Share(100.0), report).then(|| shortfall(report));
+        }
+        if self.duration.is_some() {
+            let missed = self.of_run(report, duration);
+            return missed.into_iter().map(|(_, why)| why).next();
+        }
         // The last answer may be late by the median service time, or a short step would fail for mere distance.
-        self.share(report).or_else(|| self.latency(report, duration, report.service_us.p50 / 1e6))
+        let slack_s = report.service_us.p50 / 1e6;
+        self.share(report)
+            .or_else(|| self.limits().find_map(|limit| limit.missed_in(report)))
+            .or_else(|| overrun(report, duration, slack_s))
     }
 
-    /// Each target that a run or a whole search missed, with what was measured.
+    /// Each target that a run, a list or a whole search missed, with what was measured.
     pub(super) fn missed(&self, result: &LoadResult) -> Vec<String> {
         let Some(duration) = self.duration else {
             // Only a search for the highest rate has no duration. It misses its targets if it has confirmed no rate.
             return self.unconfirmed(result).into_iter().collect();
         };
-        let report = &result.report;
-        // Without `--target-ordered`, one unanswered request misses the p99 target, and so does ordering nothing.
-        let has_only_p99_target = self.p99.is_some() && self.ordered.is_none();
-        let has_too_few = report.ordered == 0 || report.unanswered > 0;
-        let slack_s = 0.0;
-        let p99_miss = if has_only_p99_target && has_too_few {
-            Some(shortfall(report))
-        } else {
-            self.latency(report, duration, slack_s)
-        };
-        let mut missed = Vec::new();
-        if let Some(why) = p99_miss {
-            missed.push(format!("--target-p99 was missed: {why}"));
+        if result.steps.is_empty() {
+            let missed = self.of_run(&result.report, duration);
+            return missed.into_iter().map(|(flag, why)| format!("{flag} was missed: {why}")).collect();
         }
-        if let Some(Share(percent)) = self.ordered
-            && let Some(why) = self.share(report)
-        {
-            missed.push(format!("--target-ordered {percent}% was missed: {why}"));
+        let at_rate = |step: &Step| {
+            let why = step.missed.as_ref().filter(|_| self.text().is_some())?;
+            Some(format!("the targets were missed at {}/s: {why}", grouped(step.rate)))
+        };
+        result.steps.iter().filter_map(at_rate).collect()
+    }
+
+    /// The flag of each target that a run at a fixed rate missed, and why.
+    fn of_run(&self, report: &Report, duration: Span) -> Vec<(String, String)> {
+        // Without `--target-ordered`, one unanswered request misses a latency target, and so does ordering nothing.
+        let has_too_few = self.ordered.is_none() && (report.ordered == 0 || report.unanswered > 0);
+        let mut missed = Vec::new();
+        for limit in self.limits() {
+            let slack_s = 0.0;
+            let why = if has_too_few {
+                Some(shortfall(report))
+            } else {
+                limit.missed_in(report).or_else(|| overrun(report, duration, slack_s))
+            };
+            missed.extend(why.map(|why| (limit.flag.to_owned(), why)));
+        }
+        if let Some(Share(percent)) = self.ordered {
+            missed.extend(self.share(report).map(|why| (format!("--target-ordered {percent}%"), why)));
         }
         missed
     }
@@ -131,7 +196,7 @@ impl Targets {
             return None;
         }
         let targets = self.text()?;
-        let last = result.steps.last().map(|step| {
+        let last = result.steps.iter().rfind(|step| step.kind != StepKind::Curve).map(|step| {
             format!(". Last step, at {}/s: {}", grouped(step.rate), step.missed.as_deref().unwrap_or("passed"))
         });
         let long =
@@ -143,26 +208,15 @@ impl Targets {
     fn share(&self, report: &Report) -> Option<String> {
         (is_missed(self.ordered?, report) || report.ordered == 0).then(|| shortfall(report))
     }
+}
 
-    /// Why the latency target was missed; `None` if it was met, or there is none. The answers must also keep up:
-    /// the last may come 5 % of the duration, plus `slack_s`, after the planned end.
-    fn latency(&self, report: &Report, duration: Span, slack_s: f64) -> Option<String> {
-        let target = self.p99?;
-        let latency = report.offered_latency_us;
-        let Some(measured) = latency.or_max().p99().ns() else { return Some(shortfall(report)) };
-        if measured > target.get() {
-            let what = if latency.p99().ns().is_some() {
-                "p99"
-            } else {
-                "the maximum latency (used because there were too few requests to compute p99)"
-            };
-            return Some(format!("{what} is {}, above the target of {}", readable(measured), exact(target)));
-        }
-        let took = report.seconds;
-        let planned = seconds(duration);
-        (took > 1.05 * planned + slack_s)
-            .then(|| format!("the cluster could not sustain the rate: a {planned} s test took {took:.3} s"))
-    }
+/// Why the answers did not keep up, if the last came more than 5 % of the duration, plus `slack_s`, after the planned
+/// end. That misses any target for the latency.
+fn overrun(report: &Report, duration: Span, slack_s: f64) -> Option<String> {
+    let took = report.seconds;
+    let planned = seconds(duration);
+    (took > 1.05 * planned + slack_s)
+        .then(|| format!("the cluster could not sustain the rate: a {planned} s test took {took:.3} s"))
 }
 
 fn is_missed(share: Share, report: &Report) -> bool {
@@ -183,8 +237,6 @@ fn shortfall(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ordain_hist::percentiles::Percentiles;
-
     use super::*;
 
     /// How a run of 1,000 requests with a p99 of 2 ms misses the targets.
@@ -202,7 +254,7 @@ mod tests {
         };
         let p99 = p99_ms.map(Span::millis);
         let ordered = ordered.map(|text| text.parse().unwrap());
-        Targets { p99, ordered, duration: Some(Span::secs(1)) }.missed(&LoadResult { report, ..LoadResult::default() })
+        Targets::new(p99, None, ordered, Some(Span::secs(1))).missed(&LoadResult { report, ..LoadResult::default() })
     }
 
     #[test]
@@ -232,5 +284,20 @@ mod tests {
     fn share_that_may_be_a_fraction_is_refused() {
         assert_eq!(Share::from_str("0.999").unwrap_err(), "this is ambiguous; write either 99.9% or 0.999%");
         assert!(["101%", "-1", "nan", "", "%"].iter().all(|text| Share::from_str(text).is_err()));
+    }
+
+    #[test]
+    fn a_target_for_p999_sees_what_p99_hides_and_replaces_the_default_of_a_search() {
+        let mut answered = ordain_hist::histogram();
+        answered.record_n(1_000_000, 9_950).unwrap();
+        answered.record_n(40_000_000, 50).unwrap();
+        let offered_latency_us = Percentiles::of(&answered, 0);
+        let report = Report { offered: 10_000, ordered: 10_000, offered_latency_us, ..Report::default() };
+        assert_eq!(Targets::new(None, None, None, None).step(&report, Span::secs(1)), None);
+        let targets = Targets::new(None, Some(Span::millis(20)), None, None);
+        assert_eq!(targets.text().unwrap(), "p99.9 within 20 ms, 100 % ordered");
+        assert_eq!(targets.step(&report, Span::secs(1)).unwrap(), "p99.9 is 40.0 ms, above the target of 20 ms");
+        let lenient = Targets::new(None, Some(Span::secs(1)), Some(Share(50.0)), None);
+        assert_eq!([10, 11].map(|failed| lenient.is_lost(failed, 10_000.0)), [false, true]);
     }
 }

@@ -34,7 +34,7 @@ pub(super) mod journal;
 pub mod keys;
 mod limits;
 mod other_instances;
-mod remote;
+pub(super) mod remote;
 pub mod report;
 pub(super) mod summary;
 mod table;
@@ -65,10 +65,11 @@ table shows the eight that have used the most of their quotas.
       still warn that a limit is near, that the journals would not survive a
       power cut, or that a participant is near its quota or backlogged.
   1   The cluster is ordering transactions, but has a problem, which the line
-      names. For example, a replica has stopped, a service is stalled, or a
-      subscriber to all transactions has a full backlog. A service counts as
-      stalled if a call has waited 10 s and no replica has made progress. Add
-      --ignore-services to check only whether a server may be stopped.
+      names. For example, a replica has stopped, a service is stalled, a standby
+      is over 10 s behind, or a subscriber to all transactions has a full
+      backlog. A service counts as stalled if a call has waited 10 s and no
+      replica has made progress. Add --ignore-services to check only whether a
+      server may be stopped.
   69  The cluster is not ordering transactions, or too few servers answer to
       tell.
   77  This user may not read the key or the stats files.

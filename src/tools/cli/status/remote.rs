@@ -13,6 +13,7 @@ use ordain_client::channel::Channel;
 use ordain_client::cluster::Cluster;
 use ordain_os::net::refusal::RefusedSend;
 use ordain_os::{clock, route};
+use ordain_server::description::{self, Description};
 use ordain_stats::digest::unpack;
 use ordain_stats::read::Snapshot;
 use ordain_types::{Instance, SessionId, Span};
@@ -47,6 +48,22 @@ pub(super) fn all(cluster: &Cluster, indexes: &[usize]) -> Vec<Report> {
     })
 }
 
+/// The hardware and settings of each server; `None` for one that is silent, or too old to tell.
+pub(crate) fn descriptions(cluster: &Cluster) -> Vec<Option<Description>> {
+    let question = &Question { nonce: description::NONCE, read: |state| Description::parse(state.figures) };
+    std::thread::scope(|scope| {
+        let ask = |server| scope.spawn(move || exchange(cluster, server, question, &mut None).ok().flatten());
+        let asked: Vec<_> = cluster.servers.iter().copied().map(ask).collect();
+        asked.into_iter().map(|asked| asked.join().ok().flatten()).collect()
+    })
+}
+
+/// What is asked for, and how the reply is read.
+struct Question<T> {
+    nonce: u32,
+    read: fn(&StateView<'_>) -> T,
+}
+
 fn unavailable(cluster: &Cluster, index: usize, why: &'static str) -> Report {
     Report::unavailable(u8::try_from(index + 1).unwrap_or(0), cluster.servers.len(), why)
 }
@@ -54,26 +71,32 @@ fn unavailable(cluster: &Cluster, index: usize, why: &'static str) -> Report {
 fn ask_one(cluster: &Cluster, index: usize) -> Report {
     let Some(address) = cluster.servers.get(index) else { return unavailable(cluster, index, "no_answer") };
     let mut refused_here = None;
-    match exchange(cluster, *address, &mut refused_here) {
+    // An odd nonce is never the one that asks for the description.
+    let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0) | 1;
+    match exchange(cluster, *address, &Question { nonce, read: report }, &mut refused_here) {
         Ok(report) => report,
         Err(why) => Report { refused_here, ..unavailable(cluster, index, why) },
     }
 }
 
 /// Asks until the server replies, or returns why it did not. `refused` gets a send that this host has refused.
-fn exchange(cluster: &Cluster, server: SocketAddr, refused: &mut Option<RefusedSend>) -> Result<Report, &'static str> {
+fn exchange<T>(
+    cluster: &Cluster,
+    server: SocketAddr,
+    question: &Question<T>,
+    refused: &mut Option<RefusedSend>,
+) -> Result<T, &'static str> {
     let silent = |_| "no_answer";
     let socket = UdpSocket::bind(Cluster::local_for(server)).map_err(silent)?;
     if let Err(error) = socket.connect(server) {
         *refused = RefusedSend::of(&error, server);
         return Err("no_answer");
     }
-    let nonce = u32::try_from(clock::monotonic().get() & u64::from(u32::MAX)).unwrap_or(0);
     let full = cluster.payload_max.min(PAYLOAD_DEFAULT);
     let until = clock::monotonic().plus(TIMEOUT);
     let mut ask = |size: usize| {
         let left = Duration::from_nanos(until.since(clock::monotonic()).get());
-        attempt(cluster, &socket, nonce, size, RETRY_INTERVAL.min(left), refused)
+        attempt(cluster, &socket, question, size, RETRY_INTERVAL.min(left), refused)
     };
     for most in SIZES {
         let size = route::path_payload_max(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
@@ -93,15 +116,15 @@ fn exchange(cluster: &Cluster, server: SocketAddr, refused: &mut Option<RefusedS
 }
 
 /// Sends one request of `size` bytes. Returns the report and the length of its datagram, if it comes within `wait`.
-fn attempt(
+fn attempt<T>(
     cluster: &Cluster,
     socket: &UdpSocket,
-    nonce: u32,
+    question: &Question<T>,
     size: usize,
     wait: Duration,
     refused: &mut Option<RefusedSend>,
-) -> Result<Option<(Report, usize)>, &'static str> {
-    let request = request(cluster, nonce, size).ok_or("no_answer")?;
+) -> Result<Option<(T, usize)>, &'static str> {
+    let request = request(cluster, question.nonce, size).ok_or("no_answer")?;
     let begun = clock::monotonic();
     match socket.send(&request) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err("port_closed"),
@@ -119,7 +142,7 @@ fn attempt(
         }
         match socket.recv(&mut buffer) {
             Ok(len) => {
-                if let Some(report) = answer(cluster, nonce, &buffer[..len]) {
+                if let Some(report) = answer(cluster, question, &buffer[..len]) {
                     return Ok(Some((report, len)));
                 }
             }
@@ -145,12 +168,12 @@ fn request(cluster: &Cluster, nonce: u32, size: usize) -> Option<Vec<u8>> {
 }
 
 /// Parses a reply; none if the datagram does not answer this request.
-fn answer(cluster: &Cluster, nonce: u32, datagram: &[u8]) -> Option<Report> {
+fn answer<T>(cluster: &Cluster, question: &Question<T>, datagram: &[u8]) -> Option<T> {
     let channel = Channel::new(principal_id(&cluster.name).ok()?, cluster.key);
     let mut plain = vec![0; datagram.len()];
     let Opened::Body(envelope, body) = channel.open(datagram, &mut plain).ok()? else { return None };
     parse_to_client(body, envelope.session).ok()?.find_map(|(_, message)| match message {
-        ToClient::State(state) if state.nonce == nonce => Some(report(&state)),
+        ToClient::State(state) if state.nonce == question.nonce => Some((question.read)(&state)),
         _ => None,
     })
 }

@@ -64,7 +64,7 @@ use ordain_os::clock;
 use ordain_os::net::refusal::{LastRefusal, RefusedSend};
 use ordain_os::net::{Coalesce, Socket, SocketOptions};
 use ordain_os::route::Fragments;
-use ordain_types::{Instance, LONG_DATA_MAX, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, Timestamp};
 use ordain_wire::auth::NameError;
 pub use report::HELD_BACK;
 
@@ -72,6 +72,7 @@ use self::breakdown::sampler::{Ending, Sampler};
 use self::built_in::Owner;
 use self::conditions::{Conditions, Observer};
 use self::data::Data;
+pub use self::data::{LinesError, Payloads};
 pub use self::error::LoadError;
 use self::hiccups::Meter;
 pub use self::outputs::Files;
@@ -352,7 +353,7 @@ impl Generator {
         &self.conditions
     }
 
-    /// Sends this many bytes of data with each transaction from now on, at most [`LONG_DATA_MAX`].
+    /// Sends this many bytes of data with each transaction from now on, at most [`ordain_types::LONG_DATA_MAX`].
     pub fn send_data(&mut self, bytes: usize) {
         self.data = Data::new(bytes);
     }
@@ -360,9 +361,9 @@ impl Generator {
     /// Sends these pieces of data from now on, one with each transaction, and begins again after the last.
     ///
     /// # Panics
-    /// If there is none, or one is longer than [`LONG_DATA_MAX`]. The caller must check this.
-    pub fn send_in_turn(&mut self, all: Vec<Vec<u8>>) {
-        assert!(!all.is_empty() && all.iter().all(|data| data.len() <= LONG_DATA_MAX), "the data was checked");
+    /// If there is none. The caller must check this.
+    pub fn send_in_turn(&mut self, all: Payloads) {
+        assert!(!all.is_empty(), "the data was checked");
         self.data = Data::Given(all.into());
     }
 

@@ -423,12 +423,15 @@ pub struct LongestGap {
     pub by_server: BTreeMap<String, f64>,
 }
 
-/// The longest time without an answer while some are due.
+/// The longest time without an answer while some are due. A request that fails does not end a gap, so a cluster that
+/// refuses everything at once has a gap as long as one that is silent.
 #[derive(Clone, Copy, Debug, Default)]
 struct Gap {
     outstanding: u64,
-    /// When the current gap began; valid only while requests are outstanding.
+    /// When the current wait began; valid only while requests are outstanding.
     since: LocalTime,
+    /// If requests have failed since the last answer: from the beginning of the gap to the last failure.
+    failing: Option<(LocalTime, LocalTime)>,
     longest: Span,
 }
 
@@ -441,18 +444,32 @@ impl Gap {
     }
 
     fn answered(&mut self, now: LocalTime) {
-        self.ended(now);
+        self.longest = self.longest.max(self.current(now));
+        self.outstanding = self.outstanding.saturating_sub(1);
         self.since = now;
+        self.failing = None;
     }
 
-    /// A request has ended. Unless it was answered, the gap goes on while others are outstanding.
+    /// A request has ended without an answer.
     fn ended(&mut self, now: LocalTime) {
-        self.longest = self.longest.max(now.since(self.since));
+        let began = self.failing.map_or(self.since, |(began, _)| began);
+        self.failing = Some((began, now));
+        self.longest = self.longest.max(now.since(began));
         self.outstanding = self.outstanding.saturating_sub(1);
     }
 
+    /// The gap so far, while a request is outstanding. The idle time after the last failure does not count, since the
+    /// cluster may have been back by then.
+    #[inline]
+    fn current(&self, now: LocalTime) -> Span {
+        match self.failing {
+            None => now.since(self.since),
+            Some((began, failed)) => Span::new(failed.since(began).get() + now.since(self.since.max(failed)).get()),
+        }
+    }
+
     fn longest(&self, now: LocalTime) -> Span {
-        if self.outstanding == 0 { self.longest } else { self.longest.max(now.since(self.since)) }
+        if self.outstanding == 0 { self.longest } else { self.longest.max(self.current(now)) }
     }
 }
 
@@ -587,6 +604,23 @@ mod tests {
         let report = recorder.report(at(1_000), Span::secs(1), 1);
         assert!((report.longest_gap_ms.overall - 50.0).abs() < 1e-6);
         assert_eq!((report.unanswered, report.ordered), (1, 0));
+    }
+
+    #[test]
+    fn refusals_do_not_end_a_gap_and_the_idle_time_after_them_does_not_lengthen_it() {
+        let mut recorder = Recorder::new();
+        for ms in (0..=3_000).step_by(100) {
+            recorder.due(at(ms));
+            recorder.asked(server(1), at(ms));
+            recorder.refused(server(1), Refusal::Overloaded, at(ms + 1));
+        }
+        recorder.due(at(9_000));
+        recorder.asked(server(1), at(9_000));
+        recorder.ordered(server(1), Times { due: at(9_000), sent: at(9_000), done: at(9_004) });
+        recorder.due(at(20_000));
+        recorder.held_back(at(20_001));
+        let gaps = recorder.report(at(30_000), Span::secs(30), 1).longest_gap_ms;
+        assert!((gaps.overall - 3_005.0).abs() < 1e-6 && (gaps.by_server["1"] - 3_005.0).abs() < 1e-6, "{gaps:?}");
     }
 
     #[test]
