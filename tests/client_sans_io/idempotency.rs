@@ -78,6 +78,21 @@ fn an_answer_that_waited_in_the_socket_is_no_recent_number() {
 }
 
 #[test]
+fn a_number_that_the_servers_have_refused_as_too_old_is_not_used_again() {
+    let mut rig = reported();
+    let user = rig.submit();
+    rig.last = 9_000_000;
+    // The second attempt asks the servers to search their archives.
+    while let Some(seen) = rig.seen().pop() {
+        assert_eq!(seen.since, Some(500));
+        rig.refuse(&seen, Refusal::WindowExceeded, true, 0);
+    }
+    assert!(rig.notes.ended.contains_key(&user));
+    rig.submit();
+    assert_eq!((named(&mut rig), named(&mut rig)), (vec![], vec![Some(9_000_000)]));
+}
+
+#[test]
 fn requests_go_if_all_servers_refuse_a_number_and_the_asking_ends_with_the_last_request() {
     let mut rig = reported();
     rig.pass(Span::secs(1));

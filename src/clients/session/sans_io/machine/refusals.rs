@@ -238,6 +238,10 @@ impl Machine {
         if refused.detail == 0 && self.has_followers_to_ask_about(slot) {
             return self.begin_questions(now, server, slot);
         }
+        if !tells_of_loss && self.pool.get(slot).since >= Some(self.latest.last) {
+            // However young the client's latest number is, the next request would be refused with it too.
+            self.latest.fresh_until = now;
+        }
         self.finish(slot, End::Unanswered, OrderNo::default(), sink);
     }
 
