@@ -3,6 +3,7 @@
 use ordain_os::clock;
 use ordain_service::Peer;
 use ordain_types::{LocalTime, NodeId, Span, mutate};
+use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 
@@ -25,10 +26,12 @@ pub(super) struct Cursors {
     registry: Registry,
     own: CursorId,
     service: NodeId,
-    /// These three are from the last listing.
+    /// These four are from the last listing.
     pub(super) peers: Vec<Peer>,
     /// The votes that this replica keeps fill half their backlog.
     pub(super) are_votes_piling_up: bool,
+    /// A majority of the servers has journals on disks.
+    pub(super) is_order_durable: bool,
     is_reported: bool,
     list_at: LocalTime,
     /// How many messages of the vote sequence the replica had finished with when it last listed.
@@ -38,6 +41,11 @@ pub(super) struct Cursors {
     report_at: LocalTime,
     /// When it may next try to raise the quota of the votes.
     raise_at: LocalTime,
+}
+
+/// Whether a vote cursor keeps so much that the next message may find no room. One takes at most half of a quota.
+pub(super) fn fills_votes(cursor: &BacklogState) -> bool {
+    cursor.quota.saturating_sub(cursor.bytes) < cursor.quota.min(AMPLE_QUOTA) / 2
 }
 
 /// `None` for a failure that may pass. One that lasts shows in the subscriptions too.
@@ -56,6 +64,7 @@ impl Cursors {
             service: settings.options.service,
             peers: Vec::new(),
             are_votes_piling_up: false,
+            is_order_durable: false,
             is_reported: false,
             list_at: clock::monotonic().plus(LIST_EVERY),
             listed_for: 0,
@@ -95,6 +104,7 @@ impl Cursors {
     /// Lists the cursors again. Returns false if the servers do not answer now.
     pub(super) fn refresh(&mut self) -> Result<bool, ServeError> {
         let listed = or_later(self.list())?;
+        self.is_order_durable = listed.is_some() && or_later(self.registry.is_durable(self.own))? == Some(true);
         self.list_at = clock::monotonic().plus(LIST_EVERY);
         Ok(listed.is_some())
     }
@@ -114,9 +124,10 @@ impl Cursors {
         let Some(sequence) = cursor.participant() else { return Ok(()) };
         self.raise_at = now.plus(LIST_EVERY);
         let voters = or_later(self.registry.cursors_of(sequence))?.unwrap_or_default();
-        // If a slow replica has filled the backlog, the quota is doing its job.
-        let is_too_small = voters.iter().all(|state| state.quota < AMPLE_QUOTA && !state.is_full());
-        if is_too_small && voters.iter().any(|state| state.cursor == cursor) {
+        let Some(own) = voters.iter().find(|state| state.cursor == cursor) else { return Ok(()) };
+        // If a slower replica has filled the backlog, the quota is doing its job.
+        let is_filled_by_peer = voters.iter().any(|state| state.acked < own.acked && fills_votes(state));
+        if own.quota < AMPLE_QUOTA && !is_filled_by_peer {
             or_later(self.registry.add_cursor(cursor, CursorOptions::default().with_quota(AMPLE_QUOTA)))?;
         }
         Ok(())

@@ -36,7 +36,7 @@ impl Connector {
         let mut vetoes = read_call(&connector, service, seq, deadline, |call| vetoes(call, reason))?;
         let own = vetoes.remove(&service).ok_or(FailCallError::NoSuchCall)?;
         let sent_at = send(&connector, &own, sequence, time_left(deadline)?)?;
-        confirm(&connector, sequence, seq.get(), [sent_at, slowest], deadline)?;
+        confirm(&connector, sequence, seq.get(), sent_at, slowest, deadline)?;
 
         // The other shards would hear of the failure only after they had run the call, which may hang there too.
         for (shard, veto) in vetoes {
@@ -44,8 +44,15 @@ impl Connector {
                 let (sequence, _) = find_voters(&mut registry, shard)?;
                 Ok::<_, FailCallError>(send(&connector, &veto, sequence, time_left(deadline)?)?)
             };
-            // The call has failed in any case. This may be an observer, or a shard for which the key may not act.
-            drop(tell());
+            match tell() {
+                // A participant without votes is an observer.
+                Ok(_) | Err(FailCallError::NoVotes) => {}
+                // The call has failed in any case.
+                Err(error) => self.warnings.say(format_args!(
+                    "could not tell service {shard} that the call has failed ({error}). If the call hangs there too, \
+                     fail it at that service as well"
+                )),
+            }
         }
         Ok(())
     }
@@ -58,12 +65,14 @@ fn find_voters(registry: &mut Registry, service: NodeId) -> Result<(NodeId, Part
     Ok((sequence, voters.map(|state| state.acked).min().ok_or(FailCallError::NoVotes)?))
 }
 
-/// Succeeds if a call has failed or will, after a veto that has the number `sent_at` in `sequence`.
+/// Succeeds if a call has failed or will, after a veto that has the number `sent_at` in `sequence`. The slowest replica
+/// has read that sequence up to `slowest`.
 fn confirm(
     connector: &Connector,
     sequence: NodeId,
     call: u64,
-    [sent_at, slowest]: [ParticipantSeq; 2],
+    sent_at: ParticipantSeq,
+    slowest: ParticipantSeq,
     deadline: LocalTime,
 ) -> Result<(), FailCallError> {
     let is_waiting = |decision: &Decision<'_>| { decision.notes }.any(|note| note == Note::Vetoed(call));
@@ -101,13 +110,12 @@ fn vetoes(call: &Transaction<'_>, reason: &str) -> BTreeMap<NodeId, Vec<u8>> {
     let ids: Vec<_> = call.parts().map(|(id, _)| id.get().to_le_bytes()).collect();
     let participants = Participants::new(ids.as_flattened());
     let reason = escaped(reason.to_owned());
-    let veto_of = |(id, seq): (NodeId, ParticipantSeq)| {
-        let mut bytes = Vec::new();
-        Message::Veto { call: seq.get(), order: call.order, participants, reason: shortened(&reason) }
-            .write(&mut bytes);
-        (id, bytes)
-    };
-    call.parts().map(veto_of).collect()
+    let mut vetoes = BTreeMap::new();
+    for (shard, seq) in call.parts() {
+        let veto = Message::Veto { call: seq.get(), order: call.order, participants, reason: shortened(&reason) };
+        vetoes.insert(shard, veto.to_vec());
+    }
+    vetoes
 }
 
 /// Returns the message's number in `sequence`.

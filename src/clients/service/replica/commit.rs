@@ -124,7 +124,7 @@ impl ServiceReplica {
         compared.position.basis = basis.unwrap_or(self.position.basis);
         self.log_slowest_call(now);
 
-        let OpenBatch { tried, wasted, .. } = std::mem::take(&mut self.batch);
+        let OpenBatch { tried, cost, wasted, .. } = std::mem::take(&mut self.batch);
         let mut records = Vec::with_capacity(count);
         let mut ids = Vec::with_capacity(count);
         for (index, tried) in tried.into_iter().enumerate() {
@@ -133,21 +133,27 @@ impl ServiceReplica {
             if let (Some(Identity::New(id)), None) = (&self.calls[index].identity, record.original()) {
                 ids.push(*id);
             }
-            records.push((self.calls[index].transaction().ts, record));
+            let call = self.calls[index].transaction();
+            self.syncs.count_transaction(call.data);
+            records.push((call.ts, record));
         }
         let bookmark = self.calls[count - 1].transaction().bookmark();
         let expire_before = self.next_expiry(records[count - 1].0);
         let votes = compared.position.to_string();
         // If the commit fails, the store is left amid its batch.
         self.batch.is_store_open = true;
-        store.commit(&Commit { bookmark, records: &records, expire_before, ids: &ids, votes: &votes })?;
+        self.commit_store(
+            &Commit { bookmark, records: &records, expire_before, ids: &ids, votes: &votes },
+            now,
+            store,
+        )?;
         self.batch.is_store_open = false;
 
         self.bookmark = bookmark;
         self.calls.on_committed(count);
         self.adopt(compared);
         self.unanswered.extend(records.into_iter().map(|(_, record)| record));
-        self.pace.on_commit(count, wasted);
+        self.pace.on_commit(count, cost, wasted);
         self.voting.on_committed(bookmark.landmark.order);
         Ok(count)
     }

@@ -11,13 +11,18 @@ const BATCH_TIME: Span = Span::millis(100);
 const RESULT_BYTES_MAX: usize = 4 << 20;
 /// However much work is undone, a batch may have so many calls.
 const WINDOW_MIN: usize = 4;
+/// Batches shrink once their undone runs take so many times as long as those that count. A hint usually undoes only
+/// what has run during its trip, and a smaller batch would waste as large a share, but need more commits.
+const WASTE_FACTOR: u64 = 3;
+/// So few calls all go into one vote, since a further commit would cost more than any waiting that it saves.
+const FEW_CALLS: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Pace {
     /// Doubles with each batch after a start. If a call kills the process, a few restarts bring the service right
     /// before it.
     ramp: usize,
-    /// Shrinks while batches waste more time than a further vote would cost.
+    /// Shrinks while most of a batch's work is undone, as when one shard is far ahead of another.
     window: usize,
     /// Moving averages of a call's run, and of the time from a vote to its decision.
     call_cost: Span,
@@ -57,10 +62,11 @@ impl Pace {
         self.trip = average(self.trip, took.min(BATCH_TIME));
     }
 
-    /// Learns from a batch of so many calls, in which runs that took `wasted` were undone.
-    pub(super) fn on_commit(&mut self, calls: usize, wasted: Span) {
+    /// Learns from a batch of so many calls. The runs that it has kept took `cost`, and those that were undone `wasted`.
+    pub(super) fn on_commit(&mut self, calls: usize, cost: Span, wasted: Span) {
         self.ramp = (2 * self.ramp).min(VOTE_CALLS_MAX);
-        let window = if wasted.get() > 2 * self.trip.get() { calls * 3 / 4 } else { self.window + self.window / 8 + 1 };
+        let is_wasteful = wasted.get() > WASTE_FACTOR * cost.max(self.trip).get();
+        let window = if is_wasteful { calls * 3 / 4 } else { self.window + self.window / 8 + 1 };
         self.window = window.clamp(WINDOW_MIN, VOTE_CALLS_MAX);
     }
 
@@ -95,6 +101,9 @@ impl ServiceReplica {
             return Ok(first_shared + 1);
         }
         let most = most.min(self.pace.window);
+        if self.calls.identified <= FEW_CALLS {
+            return Ok(most);
+        }
         let last_order = roundest(self.calls[0].order.get(), self.calls[most - 1].order.get());
         Ok(self.calls.first(most).take_while(|call| call.order.get() <= last_order).count())
     }

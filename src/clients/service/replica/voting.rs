@@ -111,12 +111,6 @@ pub fn decision_in<'a>(transaction: &Transaction<'a>) -> Option<Decision<'a>> {
     }
 }
 
-fn bytes_of(message: Message<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    message.write(&mut bytes);
-    bytes
-}
-
 impl Voting {
     pub(super) fn new(process: u64) -> Self {
         Self {
@@ -215,6 +209,7 @@ impl ServiceReplica {
 
     /// Takes the next transaction of the vote sequence. Earlier ones may be missing, if they are past retention.
     pub fn on_message(&mut self, transaction: &Transaction<'_>, now: LocalTime) -> Result<(), Stop> {
+        self.syncs.count_transaction(transaction.data);
         // Replicas of an earlier release could write into each other's sequences.
         let Some(message) = Message::parse(transaction.data).filter(|_| transaction.parts().len() == 1) else {
             return Ok(());
@@ -351,7 +346,7 @@ impl ServiceReplica {
         } else {
             Message::Doubt { replica, call: self.doubts.unannounced()? }
         };
-        Some(bytes_of(notice))
+        Some(notice.to_vec())
     }
 
     /// An empty vote, if calls have waited long for a decision. The ledger holds a decision back while it has no room.
@@ -362,7 +357,7 @@ impl ServiceReplica {
         }
         let since = self.voting.sent_at.max(self.voting.moved_at);
         let vote = Vote { replica: &self.options.name, after: 0, checksum: 0, entries: List::trusted(&[]) };
-        self.voting.remind.is_over(since, now).then(|| bytes_of(Message::Vote(vote)))
+        self.voting.remind.is_over(since, now).then(|| Message::Vote(vote).to_vec())
     }
 
     /// The vote on the batch's undecided calls, if they have all run, or the other shards should not wait for that.
@@ -382,7 +377,7 @@ impl ServiceReplica {
         let (entries, end) = self.entries(decided_count);
         let vote =
             Vote { replica: &self.options.name, after: self.decided(), checksum, entries: List::trusted(&entries) };
-        let message = bytes_of(Message::Vote(vote));
+        let message = Message::Vote(vote).to_vec();
         if !self.voting.may_send(&message, now) {
             return Ok(None);
         }

@@ -8,7 +8,8 @@
 //! | `ordain_state` | one: the position among the decisions, and the positions of PostgreSQL's sequences |
 //! | `ordain_keys`, `ordain_key_slices` | in SQLite: [what stands for an index](super::keys) of `ordain_ids` |
 //!
-//! Release 0.1.2 has made only the first two. Some have also made `ordain_notes`, which nothing reads any more.
+//! Release 0.1.2 has made only the first two. Some have also made `ordain_notes` and the index
+//! `ordain_results_by_age`, which nothing reads any more.
 use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::Timestamp;
 
@@ -64,8 +65,7 @@ impl Tables {
         let mut tables =
             Self { participant, insert: layout.insert, bookmark: String::new(), votes: String::new(), keys: None };
         // This waits for the last transaction of a killed process. Its commit also syncs what that process has not.
-        let lock = format!("UPDATE ordain_progress SET bookmark = bookmark WHERE participant = {participant}");
-        host.run(&lock)?;
+        host.run(&tables.touch().text)?;
         if let Some(bookmark) = tables.read_bookmark(host)? {
             tables.bookmark = bookmark;
         } else {
@@ -109,6 +109,12 @@ impl Tables {
             text: format!("UPDATE ordain_progress SET bookmark = ? WHERE participant = {participant} AND bookmark = ?"),
             values: vec![Value::Text(format!("{OPEN}{bookmark}")), Value::Text(bookmark.clone())],
         }
+    }
+
+    /// Writes the bookmark without changing it.
+    pub(super) fn touch(&self) -> Statement {
+        let text = format!("UPDATE ordain_progress SET bookmark = bookmark WHERE participant = {}", self.participant);
+        Statement { text, values: Vec::new() }
     }
 
     /// Writes a result and deletes it. No call has order number 0.
@@ -162,13 +168,13 @@ impl Tables {
     /// Deletes the oldest results before `time`, at most [`EXPIRE_MAX`].
     pub(super) fn expire(&self, host: &mut dyn Host, time: Timestamp) -> Sql<Expiry> {
         let time = time.get();
-        let expired = format!("FROM ordain_results WHERE participant = {} AND ts_ns < {time}", self.participant);
-        let oldest = format!("SELECT order_no {expired} ORDER BY ts_ns LIMIT {EXPIRE_MAX}");
-        let last: u64 = host.number(&format!("SELECT coalesce(max(order_no), 0) FROM ({oldest}) AS oldest"))?;
-        // `+ 0` keeps the database from searching all expired rows by their age.
-        let step = format!("order_no <= {last} AND ts_ns + 0 < {time}");
-        let deleted =
-            host.execute(&format!("DELETE FROM ordain_results WHERE participant = {} AND {step}", self.participant))?;
+        let results = format!("FROM ordain_results WHERE participant = {}", self.participant);
+        // Timestamps rise with the order numbers, so the primary key finds the oldest, and no call pays for an index.
+        let oldest = format!("SELECT order_no, ts_ns {results} ORDER BY order_no LIMIT {EXPIRE_MAX}");
+        let last: u64 =
+            host.number(&format!("SELECT coalesce(max(order_no), 0) FROM ({oldest}) AS oldest WHERE ts_ns < {time}"))?;
+        // `+ 0` keeps a database that has an earlier release's index from searching all expired rows by their age.
+        let deleted = host.execute(&format!("DELETE {results} AND order_no <= {last} AND ts_ns + 0 < {time}"))?;
         Ok(if deleted < EXPIRE_MAX { Expiry::Done } else { Expiry::Before(Timestamp::new(time)) })
     }
 
@@ -207,7 +213,6 @@ fn create(host: &mut dyn Host, layout: Layout) -> Sql<()> {
         "CREATE TABLE IF NOT EXISTS ordain_progress (participant BIGINT PRIMARY KEY, bookmark TEXT NOT NULL)",
         "CREATE TABLE IF NOT EXISTS ordain_results (participant BIGINT, order_no BIGINT, ts_ns BIGINT NOT NULL, \
          record TEXT NOT NULL, PRIMARY KEY (participant, order_no))",
-        "CREATE INDEX IF NOT EXISTS ordain_results_by_age ON ordain_results (participant, ts_ns)",
         &format!(
             "CREATE TABLE IF NOT EXISTS ordain_ids (order_no {key_type} PRIMARY KEY, ts_ns BIGINT NOT NULL, \
              id_hash BIGINT NOT NULL, request_hash BIGINT NOT NULL)"

@@ -31,6 +31,8 @@ pub(super) enum Tried {
     WholeRollback,
     KeptLast,
     LostBatch,
+    LazyCommit,
+    LostCommit,
     Crash,
     CrashAmidBatch,
     Copy,
@@ -68,7 +70,7 @@ pub(super) enum Tried {
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 62] = [
+const ROWS: [(Tried, &str, u64); 64] = [
     (Tried::Answer, "answers", 5_400),
     (Tried::LaterResult, "results_of_later_shards", 750),
     (Tried::LongResult, "long_results", 150),
@@ -97,6 +99,8 @@ const ROWS: [(Tried, &str, u64); 62] = [
     (Tried::WholeRollback, "whole_rollbacks", 2_800),
     (Tried::KeptLast, "batches_ended_by_the_store", 990),
     (Tried::LostBatch, "batches_lost_by_the_store", 840),
+    (Tried::LazyCommit, "commits_without_a_sync", 100),
+    (Tried::LostCommit, "crashes_that_lose_commits", 5),
     (Tried::Crash, "crashes", 270),
     (Tried::CrashAmidBatch, "crashes_amid_a_batch", 15),
     (Tried::Copy, "starts_from_a_copy", 100),

@@ -77,6 +77,8 @@ pub(super) enum FreezePoint {
     FunctionAmidBatch,
     /// The store, before it commits calls.
     Commit,
+    /// The store, before it syncs earlier commits.
+    Sync,
 }
 
 #[derive(Default)]

@@ -51,7 +51,8 @@ fn a_timeout_has_the_latest_reason_of_the_first_participant_or_else_of_another()
 
 #[test]
 fn the_pieces_of_two_reasons_are_never_joined() {
-    let (mut caller, mut replica) = (Sides::new(1, None), service(ID));
+    let mut caller = Sides::new(1, None);
+    let mut replica = service(ID);
     let id = call_both(&mut caller, at(10));
     pass(at(0), (&mut caller, 1), &mut replica, |_| true);
     let question = questions(&mut replica)[0];
@@ -65,7 +66,8 @@ fn the_pieces_of_two_reasons_are_never_joined() {
 
 #[test]
 fn the_other_participants_are_not_asked_while_the_result_may_be_on_its_way() {
-    let (mut caller, mut other) = (Sides::new(1, None), service(OTHER));
+    let mut caller = Sides::new(1, None);
+    let mut other = service(OTHER);
     call_both(&mut caller, LocalTime::NEVER);
     let first_asked = (0..1_000).find(|ms| {
         pass(at(*ms), (&mut caller, 1), &mut other, |_| true);
@@ -77,7 +79,8 @@ fn the_other_participants_are_not_asked_while_the_result_may_be_on_its_way() {
 #[test]
 fn a_decided_failure_of_another_service_ends_the_call() {
     let ended_by = |reason: &str| {
-        let (mut caller, mut other) = (Sides::new(1, None), service(OTHER));
+        let mut caller = Sides::new(1, None);
+        let mut other = service(OTHER);
         reply(&mut other, Err(reason), true);
         let id = call_both(&mut caller, LocalTime::NEVER);
         run(&mut caller, &mut other, |_| unreachable!());
@@ -92,7 +95,8 @@ fn a_decided_failure_of_another_service_ends_the_call() {
 #[test]
 fn a_success_or_an_undecided_failure_of_another_participant_does_not_and_is_requested_once() {
     for (outcome, is_decided) in [(Ok(&b"done"[..]), true), (Err("only here"), false)] {
-        let (mut caller, mut other) = (Sides::new(1, None), service(OTHER));
+        let mut caller = Sides::new(1, None);
+        let mut other = service(OTHER);
         reply(&mut other, outcome, is_decided);
         let id = call_both(&mut caller, at(1_000));
         assert_eq!(run(&mut caller, &mut other, |_| unreachable!()), 1);
@@ -102,7 +106,8 @@ fn a_success_or_an_undecided_failure_of_another_participant_does_not_and_is_requ
 
 #[test]
 fn a_question_for_one_participants_outcome_goes_to_no_other() {
-    let (mut caller, mut other) = (Sides::new(1, None), service(OTHER));
+    let mut caller = Sides::new(1, None);
+    let mut other = service(OTHER);
     reply(&mut other, Err("failed"), true);
     let id = caller.questions.ask(shared_ticket(), ID, 0, at(1_000)).unwrap();
     assert_eq!(run(&mut caller, &mut other, |_| unreachable!()), 0);

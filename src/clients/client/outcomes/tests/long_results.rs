@@ -17,7 +17,8 @@ fn result_of(caller: &mut Sides, id: u32) -> Option<Vec<u8>> {
 #[test]
 fn eight_pages_take_one_round_trip_and_each_further_sixteen_one_more() {
     for (len, round_trips) in [(OUTCOME_MAX + 1, 1), (8_192, 1), (8_193, 2), (24_576, 2), (RESULT_MAX, 5)] {
-        let (mut caller, mut replica) = (Sides::new(1, None), service(ID));
+        let mut caller = Sides::new(1, None);
+        let mut replica = service(ID);
         let result = random_bytes(1, len);
         give(&mut replica, at(0), 1, Ok(&result));
         let id = call(&mut caller, at(0), 1);
@@ -46,7 +47,8 @@ fn only_the_result_of_a_service_may_be_long() {
 
 #[test]
 fn an_outcome_with_the_number_of_a_page_is_still_the_programs_own() {
-    let (mut caller, mut responder) = (Sides::new(1, None), Sides::new(1, Some(ID)));
+    let mut caller = Sides::new(1, None);
+    let mut responder = Sides::new(1, Some(ID));
     give(&mut responder, at(0), 1, Ok(b"result"));
     for number in [192, 255] {
         let id = caller.questions.ask(ticket(1), ID, number, LocalTime::NEVER).unwrap();
@@ -82,7 +84,8 @@ fn losses_are_made_up_for_also_if_the_end_of_every_burst_is_lost() {
     let mut end_is_lost = |index| index < 7;
     let paths: [&mut dyn FnMut(usize) -> bool; 2] = [&mut third_is_lost, &mut end_is_lost];
     for arrives in paths {
-        let (mut caller, mut replica) = (Sides::new(1, None), service(ID));
+        let mut caller = Sides::new(1, None);
+        let mut replica = service(ID);
         let result = random_bytes(1, RESULT_MAX);
         give(&mut replica, at(0), 1, Ok(&result));
         let id = call(&mut caller, at(0), 1);
@@ -115,7 +118,8 @@ fn the_pages_of_replicas_that_differ_are_never_mixed() {
 
 #[test]
 fn a_replica_that_has_restarted_is_asked_only_for_the_result() {
-    let (mut caller, mut replica) = (Sides::new(1, None), service(ID));
+    let mut caller = Sides::new(1, None);
+    let mut replica = service(ID);
     let result = random_bytes(1, 20_000);
     give(&mut replica, at(0), 1, Ok(&result));
     let id = call(&mut caller, at(0), 1);
@@ -133,7 +137,8 @@ fn a_replica_that_has_restarted_is_asked_only_for_the_result() {
 
 #[test]
 fn a_page_goes_only_to_an_asker_that_may_know_the_result() {
-    let (mut caller, mut replica) = (Sides::new(1, None), service(ID));
+    let mut caller = Sides::new(1, None);
+    let mut replica = service(ID);
     let of_another = Ticket { sender: Some(Principal::new(SENDER + 1)), ..ticket(1) };
     let reply = Reply { outcome: Ok(&[7; 5_000]), declined_by: None, is_decided: true };
     replica.responder.as_mut().unwrap().give(at(0), &of_another, 0, reply, &mut replica.outbox).unwrap();
@@ -145,7 +150,8 @@ fn a_page_goes_only_to_an_asker_that_may_know_the_result() {
 #[test]
 fn more_results_than_either_side_keeps_all_come_and_cause_no_flood() {
     let count = (given::LONG_BYTES_MAX.max(joins::BYTES_MAX) / RESULT_MAX + 50) as u64;
-    let (mut caller, mut replica) = (Sides::new(1, None), service(ID));
+    let mut caller = Sides::new(1, None);
+    let mut replica = service(ID);
     let result = random_bytes(1, RESULT_MAX);
     for order in 1..=count {
         give(&mut replica, at(0), order, Ok(&result));

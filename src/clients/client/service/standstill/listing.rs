@@ -5,7 +5,8 @@ use ordain_types::{NodeId, ParticipantSeq};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
-use ordain_wire::data::voting::VERDICTS_READ_MAX;
+
+use crate::service::cursors::fills_votes;
 
 #[derive(Debug)]
 pub(super) struct Listing(BTreeMap<CursorId, BacklogState>);
@@ -50,10 +51,6 @@ impl Listing {
 
     /// The replicas for which so many votes are kept that a long vote or decision may find no room.
     pub(super) fn filling_votes(&self, service: NodeId) -> impl Iterator<Item = &str> {
-        let is_filling = |votes: &BacklogState| {
-            let room = votes.quota.saturating_sub(votes.bytes);
-            votes.is_full() || room < (VERDICTS_READ_MAX as u64).min(votes.quota / 4)
-        };
-        self.replicas(service).filter(move |(_, votes)| is_filling(votes)).map(|(calls, _)| calls.cursor.name())
+        self.replicas(service).filter(|(_, votes)| fills_votes(votes)).map(|(calls, _)| calls.cursor.name())
     }
 }

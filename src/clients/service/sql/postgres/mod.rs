@@ -166,6 +166,7 @@ pub(super) struct Postgres {
     survey_query: String,
     hazards_of_calls: BTreeSet<&'static str>,
     own_commits: OwnCommits,
+    may_skip_syncs: bool,
 }
 
 /// The state of the database at the beginning of a batch.
@@ -192,6 +193,8 @@ impl Postgres {
     pub(super) fn open(host: &mut dyn Host, participant: u32) -> Sql<Self> {
         refuse_hidden_bookmark(host, participant)?;
         let session = Session::read(host)?;
+        // With `remote_apply`, the program relies on its standbys showing a call as soon as it is answered.
+        let may_skip_syncs = host.value("SHOW synchronous_commit")?.is_some_and(|mode| mode != "remote_apply");
         Ok(Self {
             streak: Streak::default(),
             remember_modes: String::new(),
@@ -218,6 +221,7 @@ impl Postgres {
             ),
             hazards_of_calls: BTreeSet::new(),
             own_commits: OwnCommits::default(),
+            may_skip_syncs,
         })
     }
 
@@ -695,6 +699,10 @@ impl Dialect for Postgres {
         host.rollback()?;
         self.plans.on_lost_batch();
         self.sequences.rewind_to(host, &self.batch.first_sequences, &mut self.shared_sequences)
+    }
+
+    fn skip_sync(&self) -> Option<Statement> {
+        self.may_skip_syncs.then(|| Statement { text: "SET LOCAL synchronous_commit = off".into(), values: Vec::new() })
     }
 
     fn commit(&mut self, host: &mut dyn Host, writes: &[Statement]) -> Sql<()> {

@@ -36,12 +36,6 @@ pub(super) fn sequence(service: u32) -> u32 {
     votes::sequence_of(id(service)).unwrap().get()
 }
 
-pub(super) fn bytes_of(message: Message<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    message.write(&mut bytes);
-    bytes
-}
-
 /// Runs a scenario, and checks that it fails without the rule.
 pub(super) fn needs(rule: RemovedRule, scenario: impl Fn(&mut Bench)) {
     scenario(&mut Bench::new());
@@ -214,7 +208,7 @@ impl Bench {
     }
 
     pub(super) fn try_to_say(&mut self, service: u32, message: Message<'_>) -> DetailedOutcome {
-        self.send(&[sequence(service)], &bytes_of(message))
+        self.send(&[sequence(service)], &message.to_vec())
     }
 
     pub(super) fn say(&mut self, service: u32, message: Message<'_>) {

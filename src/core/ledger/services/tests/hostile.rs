@@ -6,7 +6,7 @@ use ordain_types::{Mutation, OrderNo, ParticipantSeq};
 use ordain_wire::command::{Change, QUOTA_MIN};
 use ordain_wire::data::voting::{Answer, Entry, List, Message, Note, REASON_MAX, Verdict, VerdictsRead, Vote};
 
-use super::bench::{Bench, Call, LIMITS, bytes_of, id, sequence};
+use super::bench::{Bench, Call, LIMITS, id, sequence};
 use crate::Limits;
 
 const HONEST: [u32; 3] = [1, 2, 3];
@@ -110,7 +110,7 @@ impl World {
             checksum: standing.checksum,
             entries: List::parse(&entries).unwrap(),
         };
-        bytes_of(match self.random.u8(..12) {
+        Message::to_vec(match self.random.u8(..12) {
             0 => next.veto(position),
             1 => Message::Skip { decided: standing.decided, through: position, order: next.order },
             2 => Message::Overruled { replica: "a", by: "b" },

@@ -7,7 +7,7 @@ use ordain_wire::data::votes::MAGIC;
 use ordain_wire::data::voting::{FORMAT, Message};
 use ordain_wire::frame::IdShare;
 
-use super::bench::{Bench, LIMITS, bytes_of, id, needs, sequence};
+use super::bench::{Bench, LIMITS, id, needs, sequence};
 use crate::{DetailedOutcome, Ledger, Limits, OBSERVER_RANGES_MAX, Role, SERVICES_MAX, Speculation, Why};
 
 const HELLO: Message<'_> = Message::Hello { replica: "a", process: 1 };
@@ -74,12 +74,12 @@ fn the_tables_of_roles_have_limits() {
 fn no_client_sends_a_decision_or_an_invalid_message() {
     let mut bench = Bench::new();
     bench.start(&[1]);
-    let decision = bytes_of(Message::Decision(bench.decisions(1)[0]));
+    let decision = Message::Decision(bench.decisions(1)[0]).to_vec();
     let garbage = [&MAGIC[..], &[FORMAT, b'?']].concat();
-    for data in [decision, garbage, bytes_of(Message::Observers(id(3), id(2)))] {
+    for data in [decision, garbage, Message::Observers(id(3), id(2)).to_vec()] {
         assert_eq!(bench.send(&[sequence(1)], &data), refused(Refusal::Malformed));
     }
-    assert_eq!(bench.send(&[sequence(2), sequence(3)], &bytes_of(HELLO)), refused(Refusal::Malformed));
+    assert_eq!(bench.send(&[sequence(2), sequence(3)], &HELLO.to_vec()), refused(Refusal::Malformed));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_message_has_no_effect_until_the_rule_is_required() {
     let mut ledger = Ledger::new(LIMITS);
     ledger.require(bench.tick(), Features::BASELINE);
     let ids = [sequence(1).to_le_bytes()];
-    for data in [bytes_of(HELLO), [&MAGIC[..], &[FORMAT]].concat()] {
+    for data in [HELLO.to_vec(), [&MAGIC[..], &[FORMAT]].concat()] {
         assert!(matches!(ledger.judge(&bench.entry(&ids), IdShare::ALL, &data), DetailedOutcome::Numbered(_)));
     }
     assert_eq!((ledger.role(id(1)), ledger.last_order().get()), (None, 2));
@@ -131,8 +131,8 @@ fn only_a_new_role_needs_memory() {
     for (service, message) in [(1, HELLO), (1, HELLO), (2, HELLO), (3, Message::Observers(id(3), id(3)))] {
         let ids = [sequence(service).to_le_bytes()];
         let entry = bench.entry(&ids);
-        growth.push(bench.ledger.growth_for_entry(&entry, &bytes_of(message)));
-        bench.deliver(&entry, &bytes_of(message));
+        growth.push(bench.ledger.growth_for_entry(&entry, &message.to_vec()));
+        bench.deliver(&entry, &message.to_vec());
     }
     let [first, again, second, observers] = growth[..] else { unreachable!() };
     assert!(first > second && second > 100_000 && again == 0 && observers == 0, "{growth:?}");

@@ -6,7 +6,7 @@ use ordain_wire::data::voting::{Answer, Entry, Hint, List, Message, Note, REASON
 use ordain_wire::frame::{EntryView, IdShare, Tail, TailEntry};
 use ordain_wire::snapshot::{Piece, Row};
 
-use super::bench::{Bench, LIMITS, bytes_of, id, image_of, load, needs, rows_of, sequence, view};
+use super::bench::{Bench, LIMITS, id, image_of, load, needs, rows_of, sequence, view};
 use crate::{DetailedOutcome, Format, Ledger, Limits};
 
 const POLL: Message<'_> = Message::Vote(Vote { replica: "a", after: 0, checksum: 0, entries: List::trusted(&[]) });
@@ -110,7 +110,7 @@ fn a_run_is_split_around_a_message_and_a_repeated_message_has_no_effect() {
     let mut bench = Bench::new();
     bench.start(&[1]);
     let votes = [sequence(1).to_le_bytes()];
-    let poll = bytes_of(POLL);
+    let poll = POLL.to_vec();
     let mut bytes = [0; 200];
     let in_tail = TailEntry { tx: TxId::new([1; 16]), participants: Participants::held(&votes), data: &poll };
     let len = in_tail.write(&mut bytes).unwrap();
@@ -184,7 +184,7 @@ fn a_snapshot_has_the_services_as_they_were_when_it_began() {
     let snapshot = bench.ledger.begin_snapshot();
     let ids = [sequence(3).to_le_bytes()];
     let entry = bench.entry(&ids);
-    bench.ledger.judge(&entry, IdShare::ALL, &bytes_of(Message::Hello { replica: "a", process: 1 }));
+    bench.ledger.judge(&entry, IdShare::ALL, &Message::Hello { replica: "a", process: 1 }.to_vec());
     let mut rows = Vec::new();
     let keep = |row: &Row| {
         rows.push(*row);
@@ -218,7 +218,7 @@ fn a_damaged_image_is_refused_or_is_safe_to_go_on_from() {
             };
             for service in [1, 2] {
                 let ids = [sequence(service).to_le_bytes()];
-                ledger.judge(&bench.entry(&ids), IdShare::ALL, &bytes_of(POLL));
+                ledger.judge(&bench.entry(&ids), IdShare::ALL, &POLL.to_vec());
             }
             assert!(load(limits, &rows_of(&mut ledger)).is_some());
         }

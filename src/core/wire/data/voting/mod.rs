@@ -18,6 +18,8 @@ mod fields;
 #[cfg(test)]
 mod tests;
 
+use alloc::vec::Vec;
+
 use ordain_types::{NodeId, OrderNo, Participants, Principal};
 
 pub use self::decision::{Decision, Failure, FailureCause, Hint, Note, Standing, Verdict};
@@ -169,6 +171,14 @@ impl<'a> Message<'a> {
             _ => return None,
         };
         input.rest().is_empty().then_some(message)
+    }
+
+    /// The message's bytes, for a sender that may allocate.
+    #[must_use]
+    pub fn to_vec(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.write(&mut bytes);
+        bytes
     }
 
     /// Appends the message's bytes.
