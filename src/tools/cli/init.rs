@@ -169,12 +169,12 @@ fn say_what_follows(args: &Args, config: &Path, is_production: bool) {
         out::note(format_args!(
             "Clients have no rights yet. To write a new client key to FILE and grant it access to the participants \
              (shards) in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
-            ordain_os::shell::path(&config)
+            ordain_os::shell::path(config)
         ));
         out::note(format_args!(
             "Initialize each server once before its first start, and never from a startup script. Run this on the \
              server's host, where N is the server's id: ordain new-instance --config {} --id N",
-            ordain_os::shell::path(&config)
+            ordain_os::shell::path(config)
         ));
     } else {
         out::note("This cluster is for development: nothing is encrypted, and every key has every right.");
@@ -182,7 +182,7 @@ fn say_what_follows(args: &Args, config: &Path, is_production: bool) {
     match args.hosts {
         None => out::note(format_args!(
             "Start each server with this command, where N is the server's id: ordain serve --config {} --id N",
-            ordain_os::shell::path(&config)
+            ordain_os::shell::path(config)
         )),
         Some(_) if args.dir == Path::new("/etc/ordain") => out::note(
             "Copy both files to every host (the key must have mode 600). Then run this on each host, where N is the id \
@@ -191,11 +191,11 @@ fn say_what_follows(args: &Args, config: &Path, is_production: bool) {
         Some(_) => out::note(format_args!(
             "Copy both files to every host (the key must have mode 600), and run this on each host: ordain serve \
              --config {}",
-            ordain_os::shell::path(&config)
+            ordain_os::shell::path(config)
         )),
     }
     if args.hosts.is_some() {
-        let config = ordain_os::shell::path(&config);
+        let config = ordain_os::shell::path(config);
         let id = NodeId::FIRST_TEST;
         out::note(format_args!(
             "To check the cluster, send a transaction to a test participant: ordain order --config {config} \

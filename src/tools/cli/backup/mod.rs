@@ -286,7 +286,7 @@ impl<'a> Transfer<'a> {
         }
         Ok(out::result_beside(
             self.path,
-            format_args!("{}: backed up {contents}, from server {server}", out::name(&self.path)),
+            format_args!("{}: backed up {contents}, from server {server}", out::name(self.path)),
         )?)
     }
 
