@@ -92,8 +92,10 @@ def server(folder: Path, *settings: str) -> Iterator[Cluster]:
 
 def forget_calls(client: ordain.Client) -> None:
     """Orders so many other transactions that the server no longer knows the ids of earlier ones."""
-    for sent in client.send_many((uuid.uuid4(), [9], b"") for _ in range(2 * RETAINED)):
-        sent.result()
+    # Only a few are in flight, since the servers refuse one that the others have pushed past retention.
+    for _ in range(20):
+        for sent in client.send_many((uuid.uuid4(), [9], b"") for _ in range(RETAINED // 10)):
+            sent.result()
 
 
 def connect(url: str) -> Any:
