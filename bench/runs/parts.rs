@@ -90,6 +90,7 @@ pub(crate) const PARTS: &[Part] = &[
         paths: "clock/ protocol/failure_detector/ protocol/quorum.rs protocol/replica/wiring/sampling.rs
                 server/order/peer_checks/duplicate_id.rs server/order/timing/ server/ingress/timing.rs wire/timing.rs
                 server/order/publish_metrics.rs server/order/wait_timing.rs server/reporting/stats_writer.rs
+                server/ingress/traffic.rs server/reporting/client_table.rs
                 counters/ server/time/ stats/ wire/clock.rs",
     },
     Part {

@@ -1127,3 +1127,29 @@ tests:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnearlimit
               summary: The gateway at g is near its limit of connections or requests.
               description: Find the program that is using up the capacity, or add capacity, before requests fail.
+
+  - name: one cluster is slow for a tenth of its requests, and another has one bad minute
+    interval: 1m
+    input_series:
+      - series: 'ordain_request_seconds_bucket{job="ordain",cluster="slow",server="1",le="0.01"}'
+        values: "0+1080x12"
+      - series: 'ordain_request_seconds_bucket{job="ordain",cluster="slow",server="1",le="0.5"}'
+        values: "0+1200x12"
+      - series: 'ordain_request_seconds_bucket{job="ordain",cluster="slow",server="1",le="+Inf"}'
+        values: "0+1200x12"
+      - series: 'ordain_request_seconds_bucket{job="ordain",cluster="brief",server="1",le="0.01"}'
+        values: "0+1200x3 4000+1200x8"
+      - series: 'ordain_request_seconds_bucket{job="ordain",cluster="brief",server="1",le="0.5"}'
+        values: "0+1200x12"
+      - series: 'ordain_request_seconds_bucket{job="ordain",cluster="brief",server="1",le="+Inf"}'
+        values: "0+1200x12"
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OrdainSlow}
+      - eval_time: 9m
+        alertname: OrdainSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, cluster: slow}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainslow
+              summary: More than 1 % of the requests take longer than 100 ms to be ordered.
+              description: Run `ordain hist show --from TIME` on the servers' latency logs, which names the cause.

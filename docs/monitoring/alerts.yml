@@ -126,6 +126,17 @@ groups:
           summary: There were {{ $value | humanize }} epoch changes in ten minutes.
           description: A server is flapping. The `epochs` pane of `ordain top` shows when and why.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainchangesoften
+      - alert: OrdainSlow
+        # Raise the limit if your servers are so far apart that a healthy cluster comes near it.
+        expr: |
+          histogram_quantile(0.99, sum by (job, cluster, namespace, le) (rate(ordain_request_seconds_bucket[3m]))) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: More than 1 % of the requests take longer than 100 ms to be ordered.
+          description: Run `ordain hist show --from TIME` on the servers' latency logs, which names the cause.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainslow
       - alert: OrdainSecondProcess
         expr: max by (job, cluster, namespace, peer, address) (ordain_second_process) == 1
         for: 1m

@@ -535,10 +535,10 @@ settings! {
         /// setting.
         dir: PathBuf = "{state_dir}/archive", Local, Kind::Path;
     }
-    /// Latency logs in `state_dir`: a latency breakdown of the requests for every second (`ordain hist show`).
+    /// Latency logs in `state_dir`: where requests spent their time, in intervals of 5 s (`ordain hist show`).
     hist("hist."): Hist {
-        /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0` disables
-        /// the logs.
+        /// Maximum disk space; the oldest logs are deleted first. A busy server writes at most 26 MiB a day. `0`
+        /// disables the logs.
         disk: usize = "256MiB" / "16MiB", Local, Kind::Bytes { min: 0, max: 1 << 40 };
     }
     /// How a server uses its processors and sockets.

@@ -251,6 +251,13 @@ impl Histogram {
         self.max.raise(value);
     }
 
+    /// The sum of all values so far. It wraps at 2^64.
+    #[inline]
+    #[must_use]
+    pub fn sum(&self) -> u64 {
+        self.sum.get()
+    }
+
     /// The counts of the buckets up to that of the greatest value, for other threads to look at.
     #[inline]
     pub fn counts(&self) -> impl ExactSizeIterator<Item = u64> + '_ {

@@ -35,6 +35,10 @@ pub(crate) const EXPORTED: &[(&str, &str, &str)] = &[
     ("order", "flow_governing_ns", "ordain_flow_governing_seconds"),
     ("order", "flow_slowest", "ordain_flow_slowest"),
     // Latency.
+    ("ingress", "request_ns", "ordain_request_seconds"),
+    ("ingress", "part_ns", "ordain_request_part_seconds"),
+    ("ingress", "network_to_server_ns", "ordain_network_to_server_seconds"),
+    ("order", "host_pause_ns", "ordain_host_pause_seconds"),
     ("order", "ring_wait_ns", "ordain_ring_wait_seconds"),
     ("order", "order_ns", "ordain_order_seconds"),
     ("order", "majority_wait_ns", "ordain_majority_wait_seconds"),

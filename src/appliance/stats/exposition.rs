@@ -1,8 +1,8 @@
 //! A server's metrics as Prometheus reads them: its text format, version 0.0.4.
 //!
 //! The page has the metrics that `exported` lists, with the help texts of the stats file, and the series that the
-//! functions here compute from several metrics. Every series has the label `server`; elements have `peer`, `reason` or
-//! `right`.
+//! functions here compute from several metrics. Every series has the label `server`; elements have `peer`, `reason`,
+//! `part` or `right`.
 //!
 //! **Invariants**: unknown values are omitted. Bucket bounds are bounds of the server's own buckets, so every count is
 //! exact.
@@ -17,8 +17,8 @@ use super::backlogs::standstills::Standstill;
 use super::cells::{Distribution, Kind, bucket, bucket_end, real};
 use super::directory::MetricEntry;
 use super::exported::EXPORTED;
-use super::metrics::State;
-use super::read::{Read, ReadBlock, Snapshot};
+use super::metrics::{NAME_WORDS, SHARES, State};
+use super::read::{Read, ReadBlock, Snapshot, principal_name};
 use super::warnings::SecondProcess;
 
 /// The HTTP content type.
@@ -56,6 +56,7 @@ pub fn page_at(snapshot: &Snapshot, now_ns: u64) -> String {
     add_in_touch(snapshot, now_ns, &mut page);
     add_troubles(snapshot, now_ns, &mut page);
     add_journals(snapshot, &mut page);
+    add_top_principals(snapshot, &mut page);
     add_backlogs(snapshot, &mut page);
     add_standstills(snapshot, &mut page);
     let state = snapshot.block("order").and_then(|order| order.value("state"));
@@ -129,6 +130,7 @@ fn element_label(entry: &MetricEntry) -> &'static str {
     match entry.name.as_str() {
         _ if is_number => "peer",
         "rights_digest" => "right",
+        "part_ns" => "part",
         _ => "reason",
     }
 }
@@ -209,6 +211,21 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
         page.gauge("ordain_principal_under_way", help, &label, real(share.under_way));
         let help = "This principal's share of the flow control window, in requests.";
         page.gauge("ordain_principal_window", help, &label, real(share.part));
+    }
+}
+
+/// Adds the rates of the principals that send the most.
+fn add_top_principals(snapshot: &Snapshot, page: &mut Page) {
+    let value = |name: &str, at: usize| snapshot.block("house")?.metric(name)?.value(at);
+    for at in 0..SHARES {
+        let words = std::array::from_fn(|word| value("top_name", at * NAME_WORDS + word).unwrap_or(0));
+        let Some(principal) = principal_name(words) else { continue };
+        for what in ["requests", "bytes"] {
+            let help = format!("The {what} that this principal sends to this server. Only the busiest are reported.");
+            let rate = real(value(&format!("top_{what}_per_s"), at).unwrap_or(0));
+            let label = format!(",principal=\"{principal}\"");
+            page.gauge(&format!("ordain_principal_{what}_per_second"), &help, &label, rate);
+        }
     }
 }
 

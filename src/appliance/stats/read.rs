@@ -136,10 +136,14 @@ impl Share {
     /// Builds a share from the values in a server's metrics; `None` if the name is empty.
     #[must_use]
     pub fn of(name: [u64; NAME_WORDS], under_way: u64, part: u64) -> Option<Self> {
-        let bytes: Vec<u8> = name.into_iter().flat_map(u64::to_le_bytes).take_while(|byte| *byte != 0).collect();
-        let principal = String::from_utf8(bytes).ok().filter(|name| !name.is_empty())?;
-        Some(Self { principal, under_way, part })
+        Some(Self { principal: principal_name(name)?, under_way, part })
     }
+}
+
+/// A name that is stored in words and padded with zeros; `None` if it is empty.
+pub(crate) fn principal_name(words: [u64; NAME_WORDS]) -> Option<String> {
+    let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).take_while(|byte| *byte != 0).collect();
+    String::from_utf8(bytes).ok().filter(|name| !name.is_empty())
 }
 
 impl fmt::Display for Share {

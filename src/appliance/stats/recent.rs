@@ -17,30 +17,54 @@ pub struct Recent {
     totals: Vec<u64>,
     /// By how much each had grown then.
     increases: Vec<u64>,
+    /// The sum of all values at the last call, and of those that were new then.
+    total_sum: u64,
+    new_sum: u64,
 }
 
 impl Recent {
     /// The [`QUANTILES`] of the values recorded in all these histograms since the last call; 0 if there are none.
     pub fn look<'h>(&mut self, histograms: impl Iterator<Item = &'h Histogram>) -> [u64; QUANTILES.len()] {
         self.count_increases(histograms);
-        let all: u64 = self.increases.iter().sum();
+        let all = self.count();
         SHARES.map(|share| {
             let rank = (all * share).div_ceil(1_000).max(1);
             bucket_of_rank(&self.increases, rank).map_or(0, bucket_end)
         })
     }
 
+    /// The values that were new at the last [`Self::look`], each as the end of its bucket and its count.
+    pub fn values(&self) -> impl Iterator<Item = (u64, u64)> {
+        let buckets = self.increases.iter().enumerate().filter(|(_, count)| **count > 0);
+        buckets.map(|(bucket, count)| (bucket_end(bucket), *count))
+    }
+
+    /// How many they are.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.increases.iter().sum()
+    }
+
+    /// Their exact sum.
+    #[must_use]
+    pub const fn sum(&self) -> u64 {
+        self.new_sum
+    }
+
     /// Works out by how much each bucket has grown since the last call, in all these histograms together.
     fn count_increases<'h>(&mut self, histograms: impl Iterator<Item = &'h Histogram>) {
         // The new totals are summed up in `increases`, which saves a third vector.
         self.increases.fill(0);
+        let sum_before = std::mem::take(&mut self.total_sum);
         for histogram in histograms {
+            self.total_sum = self.total_sum.wrapping_add(histogram.sum());
             let counts = histogram.counts();
             self.increases.resize(self.increases.len().max(counts.len()), 0);
             for (sum, count) in self.increases.iter_mut().zip(counts) {
                 *sum = sum.saturating_add(count);
             }
         }
+        self.new_sum = self.total_sum.wrapping_sub(sum_before);
         self.totals.resize(self.increases.len(), 0);
         for (increase, total) in self.increases.iter_mut().zip(&mut self.totals) {
             let new_total = *increase;

@@ -3,6 +3,7 @@
 use hdrhistogram::Histogram;
 use ordain_types::{Span, Timestamp};
 
+use super::activity::Activity;
 use super::losses::Losses;
 
 /// A row.
@@ -29,4 +30,6 @@ pub enum Item {
     Row(Row),
     /// An event, with its wall clock time.
     Event(Timestamp, String),
+    /// What a server has noted about an interval.
+    Activity(Box<Activity>),
 }

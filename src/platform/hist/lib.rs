@@ -19,9 +19,11 @@
 //! `#[Run: ..]` (`runs`), `#[Event: SECONDS TEXT]` ([`events`]) and the comments of [`about`] are this project's own;
 //! other readers skip them. `Lost` may also have `waiting=N` for requests that have waited through the row,
 //! `incomplete` after a merge with a log that has no counts, and `unfinished` after a merge with a run that has no end.
+//! A server also writes `#[Activity: ..]` ([`activity`]), from which [`explain`] finds out why a period was slow.
 //!
 //! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram; [`dialect`]: the
-//! habits of other programs; `item`: what it yields), [`series`] keeps the data for summaries and plots,
+//! habits of other programs; `item`: what it yields), [`series`] keeps the data for summaries and plots
+//! ([`total`]: its sums),
 //! `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! [`percentiles`] has the rules for lost and for too few requests.
@@ -30,10 +32,12 @@
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
 pub mod about;
+pub mod activity;
 pub mod compare;
 mod decode;
 pub mod dialect;
 pub mod events;
+pub mod explain;
 mod item;
 pub mod losses;
 pub mod merge;
@@ -45,6 +49,7 @@ pub mod select;
 pub mod series;
 pub mod tee;
 pub mod time;
+pub mod total;
 pub mod write;
 
 use hdrhistogram::Histogram;

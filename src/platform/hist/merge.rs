@@ -12,14 +12,14 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-use hdrhistogram::Histogram;
 use ordain_types::{Span, Timestamp};
 
 use super::about::Remark;
 use super::events;
 use super::losses::Losses;
 use super::read::{Item, ReadError, Reader, Row};
-use super::series::Log;
+use super::series::{Indices, Log};
+use super::total::Total;
 use super::write::Writer;
 
 /// Length of a row.
@@ -49,7 +49,7 @@ pub struct Merged {
 
 /// A row that is not complete yet.
 struct PendingRow {
-    histogram: Histogram<u64>,
+    total: Total,
     length: Span,
     /// By the index of the source.
     losses: BTreeMap<usize, Losses>,
@@ -75,6 +75,7 @@ impl Source {
         self.next.as_ref().map(|item| match item {
             Item::Row(row) => row.at,
             Item::Event(at, _) => *at,
+            Item::Activity(activity) => activity.at,
         })
     }
 }
@@ -103,6 +104,7 @@ pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError>
                 writer.row_with_losses(tag.as_deref(), start, length, &histogram, losses)?;
             }
             Item::Event(at, text) => writer.event(at.since(base), &text)?,
+            Item::Activity(activity) => writer.activity(activity.at.since(base), &activity)?,
         }
         Ok(())
     })?;
@@ -137,11 +139,9 @@ fn note_assumed_units(sources: &[Source], writer: &mut Writer) -> io::Result<()>
 /// Merges what `readers` return, in memory.
 pub(super) fn merged_log(readers: Vec<Reader>) -> Result<Log, ReadError> {
     let mut log = Log::default();
+    let mut indices = Indices::new();
     Merger::new(readers)?.run(|item| -> Result<(), ReadError> {
-        match item {
-            Item::Row(row) => log.add(&row),
-            Item::Event(at, text) => log.events.push((at, text)),
-        }
+        log.add_item(item, &mut indices);
         Ok(())
     })?;
     for series in &mut log.series {
@@ -182,6 +182,7 @@ impl Merger {
                     let text = events::with_server_of(self.sources[index].reader.path(), text);
                     put(Item::Event(at, text))?;
                 }
+                Some(activity @ Item::Activity(_)) => put(activity)?,
                 None => {}
             }
             let source = &mut self.sources[index];
@@ -211,7 +212,7 @@ impl Merger {
     }
 
     fn pending_row(&mut self, second: u64, tag: Option<String>) -> &mut PendingRow {
-        let empty = || PendingRow { histogram: super::sum(), length: ROW, losses: BTreeMap::new() };
+        let empty = || PendingRow { total: Total::default(), length: ROW, losses: BTreeMap::new() };
         self.pending.entry((second, tag)).or_insert_with(empty)
     }
 
@@ -222,7 +223,7 @@ impl Merger {
         let second = middle / ROW.get();
         self.sources[index].waiting.insert(row.tag.clone(), (second, row.losses.waiting));
         let sum = self.pending_row(second, row.tag);
-        sum.histogram.add(&row.histogram).expect("a histogram that resizes takes any value");
+        sum.total.add(&row.histogram);
         // A row that is only a little longer than a second is one of a writer whose timer was late.
         if row.length.get() >= ROW.get() * 3 / 2 {
             sum.length = sum.length.max(row.length);
@@ -245,7 +246,8 @@ impl Merger {
     fn take_row_before(&mut self, second: u64) -> Option<Row> {
         let first = self.pending.first_entry().filter(|first| first.key().0 < second)?;
         let ((second, tag), row) = first.remove_entry();
-        let PendingRow { histogram, length, losses } = row;
+        let PendingRow { total, length, losses } = row;
+        let histogram = total.histogram().into_owned();
         let losses: Losses = losses.into_values().sum();
         if tag.as_deref() != Some(super::HICCUPS) {
             self.merged.count += histogram.len();

@@ -20,6 +20,7 @@ use ordain_os::text::{self, Text};
 use ordain_types::{Span, Timestamp};
 
 use super::about::About;
+use super::activity::{self, Activity};
 use super::decode::{self, SHORT};
 use super::dialect::{self, Dialect, Evidence, Origin, SecondColumn, Unit};
 pub use super::item::{Item, Row};
@@ -94,13 +95,20 @@ impl Filter {
 
     pub(super) fn has_row(&self, at: Timestamp, length: Span) -> bool {
         let middle = Timestamp::new(at.get().saturating_add(length.get() / 2));
-        self.from.is_none_or(|from| from <= middle) && self.to.is_none_or(|to| middle < to)
+        let has_middle = self.from.is_none_or(|from| from <= middle) && self.to.is_none_or(|to| middle < to);
+        // A period that is shorter than a server's interval gets that interval.
+        let end = Timestamp::new(at.get().saturating_add(length.get()));
+        let is_within = self.from.zip(self.to).is_some_and(|(from, to)| {
+            (at..end).contains(&Timestamp::new(from.get().midpoint(to.get()))) && length > Span::secs(2)
+        });
+        has_middle || is_within
     }
 
     fn has(&self, item: &Item) -> bool {
         match item {
             Item::Row(row) => self.has_tag(row.tag.as_deref()) && self.has_row(row.at, row.length),
             Item::Event(at, _) => self.has_row(*at, Span::default()),
+            Item::Activity(activity) => self.has_row(activity.at, activity.length()),
         }
     }
 }
@@ -427,8 +435,8 @@ impl Reader {
         Ok(Row { tag, start: span(start), at: timestamp(start + base), length: span(length), histogram, losses })
     }
 
-    /// Notes what a comment says about the log. Only an event is an item. `separator` is that of the line, if it looks
-    /// like a row.
+    /// Notes what a comment says about the log. Only an event or an activity is an item. `separator` is that of the
+    /// line, if it looks like a row.
     fn parse_comment(&mut self, comment: &str, separator: Option<char>) -> Result<Option<Item>, &'static str> {
         self.origin = Origin::of(comment).unwrap_or(self.origin);
         if comment.starts_with("[Histogram log format") {
@@ -443,8 +451,10 @@ impl Reader {
             self.base_s = Some(seconds);
         } else if let Some(seconds) = seconds_after(comment, "[Event:") {
             let words = comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
-            let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
-            return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
+            return Ok(Some(Item::Event(self.comment_time(seconds), words.trim_end_matches(']').to_owned())));
+        } else if let Some(seconds) = seconds_after(comment, activity::COMMENT) {
+            let activity = Activity::parse(comment, self.comment_time(seconds));
+            return Ok(activity.map(|activity| Item::Activity(Box::new(activity))));
         } else if comment.starts_with(runs::BEGAN) {
             self.runs.on_began();
         } else if comment.starts_with(runs::ENDED) {
@@ -459,6 +469,11 @@ impl Reader {
             self.about.read(comment);
         }
         Ok(None)
+    }
+
+    /// The wall clock time for the seconds that a comment states.
+    fn comment_time(&self, seconds: f64) -> Timestamp {
+        timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0))
     }
 }
 
@@ -589,6 +604,7 @@ mod tests {
             match item {
                 Item::Row(row) => rows.push(row),
                 Item::Event(at, text) => events.push((at, text)),
+                Item::Activity(activity) => panic!("{activity:?}"),
             }
         }
         Ok((rows, events, reader.is_cut()))

@@ -61,7 +61,7 @@ impl Runs {
                 self.is_running
             }
             // An event must not overtake the held row.
-            Item::Event(..) => !self.held.is_empty(),
+            Item::Event(..) | Item::Activity(_) => !self.held.is_empty(),
         };
         if must_hold {
             self.held.push(item);

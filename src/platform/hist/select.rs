@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use ordain_types::Timestamp;
 
 use super::about::About;
+use super::activity::Activity;
 use super::dialect::{Dialect, SecondColumn, Unit};
 use super::read::{Filter, ReadError, Reader};
 use super::series::{Log, Point};
@@ -108,6 +109,12 @@ impl Source {
         Ok(log)
     }
 
+    /// The times that `--from` and `--to` mean in this log.
+    #[must_use]
+    pub const fn period(&self) -> (Option<Timestamp>, Option<Timestamp>) {
+        (self.filter.from, self.filter.to)
+    }
+
     /// Whether tags were asked for.
     pub(super) const fn has_chosen_tags(&self) -> bool {
         !self.filter.tags.is_empty()
@@ -125,7 +132,9 @@ impl Source {
     /// Whether any row was chosen.
     #[must_use]
     pub fn has_chosen(&self) -> bool {
-        self.chosen_rows().next().is_some()
+        // An idle server's intervals have no rows, and still say that it was running.
+        let has_activity = |activity: &Activity| self.filter.has_row(activity.at, activity.length());
+        self.chosen_rows().next().is_some() || (!self.has_chosen_tags() && self.log.activities.iter().any(has_activity))
     }
 
     /// When it began: the time that its first rows count from, or its `StartTime` if that is later. If rows have the
@@ -136,7 +145,8 @@ impl Source {
             start if is_dated(start) => point.at,
             start => Timestamp::new(point.at.since(start).get()),
         };
-        let base = self.log.points().map(base).min().unwrap_or_default();
+        let first_interval = self.log.activities.first().map(|activity| activity.at);
+        let base = self.log.points().map(base).min().or(first_interval).unwrap_or_default();
         // A header says nothing about the rows before it.
         let stated = self.stated_start.filter(|_| self.assumed_base.is_none());
         match stated.zip(self.extent()) {
@@ -148,7 +158,9 @@ impl Source {
 
     /// From the beginning of its first row to the end of its last.
     fn extent(&self) -> Option<Range<Timestamp>> {
-        Some(self.log.points().map(|point| point.at).min()?..self.log.points().map(Point::end).max()?)
+        let rows = self.log.points().map(|point| point.at..point.end());
+        let intervals = self.log.activities.iter().map(|activity| activity.at..activity.end());
+        rows.chain(intervals).reduce(|one, other| one.start.min(other.start)..one.end.max(other.end))
     }
 
     fn tags(&self) -> impl Iterator<Item = &str> {

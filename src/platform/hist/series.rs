@@ -3,14 +3,17 @@
 //! **Limits.** A row takes about 200 bytes, whatever its histogram holds, so a day of one-second rows takes 17 MB.
 //! **Not here**: reading ([`super::read`]), drawing ([`super::plot`]).
 
+use std::collections::HashMap;
 use std::path::Path;
 
 use hdrhistogram::Histogram;
 use ordain_types::{Span, Timestamp};
 
+use super::activity::{Activity, HOST_PAUSES, ORDER};
 use super::losses::Losses;
 use super::percentiles::Percentiles;
-use super::read::{Item, ReadError, Reader, Row};
+use super::read::{Item, ReadError, Reader};
+use super::total::Total;
 
 /// A row without its histogram.
 #[derive(Clone, Copy, Debug)]
@@ -56,12 +59,12 @@ fn values(of_answered: Percentiles) -> [u64; 6] {
 }
 
 /// All rows of one tag.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Series {
     /// The tag, in logs that hold several histograms for one time.
     pub tag: Option<String>,
     /// All rows together.
-    pub total: Histogram<u64>,
+    pub total: Total,
     /// The rows.
     pub points: Vec<Point>,
 }
@@ -75,7 +78,12 @@ pub struct Log {
     pub events: Vec<(Timestamp, String)>,
     /// The last row was cut short, and is missing here.
     pub is_cut: bool,
+    /// What servers have noted about their intervals.
+    pub activities: Vec<Activity>,
 }
+
+/// The place of each tag among the series of a log that is being read.
+pub(super) type Indices = HashMap<Option<String>, usize>;
 
 impl Log {
     /// Reads a log to its end.
@@ -88,11 +96,9 @@ impl Log {
 
     pub(super) fn of(reader: &mut Reader) -> Result<Self, ReadError> {
         let mut log = Self::default();
+        let mut indices = Indices::new();
         while let Some(item) = reader.next_item()? {
-            match item {
-                Item::Row(row) => log.add(&row),
-                Item::Event(at, text) => log.events.push((at, text)),
-            }
+            log.add_item(item, &mut indices);
         }
         log.is_cut = reader.is_cut();
         Ok(log)
@@ -103,26 +109,36 @@ impl Log {
         self.series.iter().flat_map(|series| &series.points)
     }
 
-    /// Adds a row.
-    pub fn add(&mut self, row: &Row) {
-        let found = self.series.iter().position(|series| series.tag == row.tag);
-        let index = found.unwrap_or(self.series.len());
-        if found.is_none() {
-            self.series.push(Series { tag: row.tag.clone(), total: super::sum(), points: Vec::new() });
+    pub(super) fn add_item(&mut self, item: Item, indices: &mut Indices) {
+        let row = match item {
+            Item::Row(row) => row,
+            Item::Event(at, text) => return self.events.push((at, text)),
+            Item::Activity(activity) => return self.activities.push(*activity),
+        };
+        let index = *indices.entry(row.tag.clone()).or_insert(self.series.len());
+        if index == self.series.len() {
+            // The usual first allocation has room for four rows, which adds up in a log of many tags.
+            self.series.push(Series { tag: row.tag, total: Total::default(), points: Vec::with_capacity(1) });
         }
         self.series[index].add_with_losses(row.start, row.at, row.length, &row.histogram, row.losses);
     }
 
-    /// The series of requests. The hiccups of a load's host take their place only if nothing else was chosen.
+    /// The series of requests. The pauses of a host take their place only if nothing else was chosen.
     pub fn latencies(&self) -> impl Iterator<Item = &Series> {
-        let has_hiccups_beside = self.hiccups().is_some();
-        self.series.iter().filter(move |series| !(has_hiccups_beside && series.is_hiccups()))
+        let is_alone = self.series.len() == 1;
+        let is_of_pauses = |series: &Series| series.is_hiccups() || series.tag.as_deref() == Some(HOST_PAUSES);
+        self.series.iter().filter(move |series| is_alone || !is_of_pauses(series))
     }
 
     /// The hiccups of a load's host, if the log has them beside its requests.
     #[must_use]
     pub fn hiccups(&self) -> Option<&Series> {
         self.series.iter().find(|series| series.is_hiccups() && self.series.len() > 1)
+    }
+
+    /// Whether a server has written it, or some of it. Logs of earlier releases have no activities.
+    pub(super) fn is_of_server(&self) -> bool {
+        !self.activities.is_empty() || self.series.iter().any(|series| series.tag.as_deref() == Some(ORDER))
     }
 
     /// Whether any request was answered or lost.
@@ -156,17 +172,11 @@ impl Series {
     }
 
     /// Adds a row.
-    ///
-    /// # Panics
-    /// Never: the sum takes any value.
     pub fn add(&mut self, start: Span, at: Timestamp, length: Span, recorded: &Histogram<u64>) {
         self.add_with_losses(start, at, length, recorded, Losses::UNKNOWN);
     }
 
     /// Adds a row whose losses were counted.
-    ///
-    /// # Panics
-    /// Never: the sum takes any value.
     pub fn add_with_losses(
         &mut self,
         start: Span,
@@ -186,9 +196,7 @@ impl Series {
             losses,
             percentiles,
         });
-        if !recorded.is_empty() {
-            self.total.add(recorded).expect("a histogram that resizes takes any value");
-        }
+        self.total.add(recorded);
     }
 
     /// What all rows lost together.
@@ -205,7 +213,7 @@ impl Series {
     /// The percentiles of all requests.
     #[must_use]
     pub fn percentiles(&self) -> Percentiles {
-        Percentiles::of(&self.total, self.losses().total())
+        Percentiles::of(&self.total.histogram(), self.losses().total())
     }
 
     /// How much time the rows cover. Where they overlap, as after a merge of long and short rows, it counts once.

@@ -102,6 +102,12 @@ pub fn rfc3339(at: Timestamp) -> String {
     }
 }
 
+/// Writes a time in UTC for people, such as `2026-12-26 14:03:20`.
+#[must_use]
+pub fn readable(at: Timestamp) -> String {
+    utc(at).replace('T', " ")
+}
+
 /// Writes a time in UTC to the second, without an offset.
 #[must_use]
 pub fn utc(at: Timestamp) -> String {

@@ -20,6 +20,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use ordain_types::{Span, Timestamp};
 
 use super::about::{Load, Remark, within_comment};
+use super::activity::{self, Activity};
 use super::dialect::UNIT_UNKNOWN;
 use super::losses::Losses;
 use super::runs;
@@ -117,6 +118,13 @@ impl Writer {
     /// If the file cannot be written.
     pub fn event(&mut self, at: Span, text: &str) -> io::Result<()> {
         self.line = format!("#[Event: {} {}]\n", decimal(at.get() / 1_000_000), within_comment(text));
+        self.write_line()
+    }
+
+    /// Records a server's activity in the interval that begins `start` after the base.
+    pub fn activity(&mut self, start: Span, activity: &Activity) -> io::Result<()> {
+        let json = serde_json::to_string(activity)?;
+        self.line = format!("#{} {} {json}]\n", activity::COMMENT, decimal(start.get() / 1_000_000));
         self.write_line()
     }
 

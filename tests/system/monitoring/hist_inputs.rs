@@ -112,9 +112,9 @@ fn time_and_tags_choose_the_rows_of_every_command() {
     let picture = folder.done("hist plot --from 6 --tag order load server");
     assert!(picture.contains("server: order") && picture.contains("\nlate\n"), "{picture}");
     // The event is at 7.5 s, and its text stands a few pixels beside its mark.
-    let [seven, eight, late] = ["7", "8", "late"].map(|text| x_of(&picture, text));
+    let [seven, eight, late] = ["00:00:02", "00:00:03", "late"].map(|text| x_of(&picture, text));
     assert!(late.abs_diff(seven.midpoint(eight)) <= 6, "{picture}");
-    assert!(!["server: ring", "early", "\n2\n"].iter().any(|word| picture.contains(word)), "{picture}");
+    assert!(!["server: ring", "early", "\n23:59:57\n"].iter().any(|word| picture.contains(word)), "{picture}");
 }
 
 #[test]

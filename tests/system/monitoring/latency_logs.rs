@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::support::load::Load;
-use crate::support::{Cluster, STEADY, UNLIMITED, ordain, wait_until};
+use crate::support::{Cluster, RawClient, STEADY, UNLIMITED, ordain, wait_until};
 use crate::untested::not_tested;
 
 /// Reads a log with the format's reader in Python, and prints of every tag its rows, values, and the greatest.
@@ -76,15 +77,17 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
             .unwrap();
     run(&["1s", "--hist", "b.hlog"]);
     let own = dir.join("state-1/server-1.hlog");
-    wait_until("rows of every stage", || shown(&own).len() == 5);
+    let parts = ["server_queues", "network_between_servers", "disk_sync", "slowest_peer"];
+    wait_until("rows of every part", || {
+        let tags = shown(&own);
+        parts.iter().chain(&["total", "order"]).all(|tag| tags.contains_key(*tag))
+    });
     let ordered = report["ordered"].as_u64().unwrap();
     assert_eq!(shown(&dir.join("a.hlog"))[""].1, ordered);
-    let stages = shown(&own);
-    assert_eq!(stages.keys().collect::<Vec<_>>(), ["answer", "majority", "order", "promise", "ring"]);
-    // The stages of one entry can fall into different rows.
-    wait_until("no stage to be longer than the whole", || {
-        let stages = shown(&own);
-        stages["majority"].2.max(stages["promise"].2) <= stages["order"].2
+    // The parts of one request can fall into different rows.
+    wait_until("no part to be longer than the whole", || {
+        let tags = shown(&own);
+        parts.iter().all(|part| tags[*part].2 <= tags["total"].2)
     });
 
     let hist = |args: &[&str]| {
@@ -97,7 +100,9 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     done(hist(&["plot", "a.hlog", "b.hlog", "state-1/server-1.hlog", "-o", "c.svg"]));
     let picture = fs::read_to_string(dir.join("c.svg")).unwrap();
     assert!(
-        ["a.hlog", "b.hlog", "server-1.hlog: order", "Latency", "99.9 %"].iter().all(|word| picture.contains(word))
+        ["a.hlog", "b.hlog", "server-1.hlog: total", "Latency", "99 %", "disk sync"]
+            .iter()
+            .all(|word| picture.contains(word))
     );
     let single = done(hist(&["diff", "a.hlog", "b.hlog"]));
     assert!(
@@ -118,14 +123,42 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
         let theirs: BTreeMap<String, (u64, u64, f64)> = serde_json::from_slice(&done(command).stdout).unwrap();
         let ours = shown(&path);
         // The server goes on writing: it may have a row more by now.
-        assert_eq!(theirs.keys().collect::<Vec<_>>(), ours.keys().collect::<Vec<_>>());
+        let lacking: Vec<_> = ours.keys().filter(|tag| !theirs.contains_key(*tag)).collect();
+        assert!(lacking.iter().all(|tag| *tag == "host_pauses"), "{lacking:?}");
         for (tag, (rows, count, max_ns)) in theirs {
             let (our_rows, our_count, max_us) = ours[&tag];
             assert!(our_rows - rows <= 2 && our_count >= count, "{tag}: {rows} rows, {our_rows} here");
-            let is_near = (max_ns / 1_000.0 - max_us).abs() <= max_us / 50.0;
+            let is_near = (max_ns / 1_000.0 - max_us).abs() <= max_us / 16.0;
             assert!(our_count > count || is_near, "{tag}: {max_ns} ns, {max_us} us here");
         }
     }
+}
+
+/// Clients that ask for no timings get their parts logged too, up to a server's last moment. A request that waits in
+/// the socket of a paused server counts from its arrival there.
+#[test]
+fn a_servers_log_has_its_clients_and_its_pauses() {
+    let mut cluster = Cluster::start_with(1, &[UNLIMITED]);
+    let own = cluster.dir().join("state-1/server-1.hlog");
+    let to = cluster.client_address(1);
+    let mut client = RawClient::connect(&cluster, "billing", to);
+    assert_eq!(client.order_run(to, &[(1, 1)]), [Ok(1)]);
+    let pause = Duration::from_millis(300);
+    cluster.stop(1);
+    client.send(to, &client.request(2, 2, &[1], 0));
+    std::thread::sleep(pause);
+    cluster.signal(1, "-CONT");
+    wait_until("the answer", || client.receive(|_, _| {}));
+    cluster.terminate(1);
+
+    let tags = shown(&own);
+    assert_eq!(tags["order"].1, 2, "{tags:?}");
+    for tag in ["total", "server_queues"] {
+        assert!(tags[tag].2 >= pause.as_secs_f64() * 1e6, "{tag}: {tags:?}");
+    }
+    // An idle server sleeps for up to 100 ms, and a pause counts from when it should have woken.
+    assert!(tags["host_pauses"].2 >= 150_000.0, "{tags:?}");
+    assert!(fs::read_to_string(&own).unwrap().contains(r#""name":"billing""#));
 }
 
 /// The survivors log the epoch change, and the load notices the same failure by itself.

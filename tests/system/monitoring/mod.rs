@@ -2,6 +2,7 @@
 
 mod health;
 mod hist_dialects;
+mod hist_incidents;
 mod hist_inputs;
 mod hist_losses;
 mod hist_runs;

@@ -193,7 +193,7 @@ fn choices(prometheus: &Prometheus, name: &str) -> Value {
 /// `src/bindings/http/tests/test_monitoring.py`.
 fn unknown_metrics(page: &str) -> BTreeSet<&'static str> {
     let words = ALERTS.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-    let is_known = |name: &str| page.contains(&format!("# TYPE {name} "));
+    let is_known = |name: &str| page.contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket")));
     let is_of_server = |name: &str| name.starts_with("ordain_") && !name.starts_with("ordain_gateway_");
     words.filter(|word| is_of_server(word) && !is_known(word)).collect()
 }

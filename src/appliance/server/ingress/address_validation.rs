@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use ordain_types::{LocalTime, Principal, Span};
 
 use super::connection::ReplayWindow;
-use crate::messages::Trust;
+use crate::messages::{Reply, Trust};
 
 /// Rows of each table, and of each set in it. With all subscribers there, hardly a set of proofs is full.
 const PROOFS: usize = 8_192;
@@ -36,6 +36,12 @@ const RESERVE: u32 = 256;
 pub(super) struct Caller {
     pub(super) address: SocketAddr,
     pub(super) principal: Principal,
+}
+
+impl Caller {
+    pub(super) const fn of(reply: &Reply) -> Self {
+        Self { address: reply.address, principal: reply.principal }
+    }
 }
 
 /// Whether a caller has answered a CHALLENGE.

@@ -141,7 +141,13 @@ impl Ingress {
         // Only requests must not be read twice, and `read_body` refuses those of a datagram without a number.
         let Some(packet) = Packet::of(reply.session, body) else { return Action::Read };
         let seen = match self.addresses.connection(caller, self.now) {
-            Some(window) => window.insert(packet),
+            Some(window) => {
+                let skipped = window.skipped_by(packet);
+                if skipped > 0 {
+                    self.traffic.on_lost(caller, skipped, self.now);
+                }
+                window.insert(packet)
+            }
             None => Seen::Unknown,
         };
         match seen {
@@ -251,6 +257,9 @@ impl Ingress {
         if !is_good {
             self.metrics.proofs_refused.add(1);
             return;
+        }
+        if let Some(round_trip) = self.traffic.on_proof(caller, super::timing::arrival(self.stamp, self.now)) {
+            self.metrics.network_to_server_ns.record(round_trip.get());
         }
         // The caller is validated now, so none of its datagrams is held again meanwhile.
         let mut unvalidated = std::mem::take(&mut self.unvalidated);

@@ -35,6 +35,13 @@ impl ReplayWindow {
         Self { id, ..Self::default() }
     }
 
+    /// How many datagrams are missing between the newest so far and this one. A new connection may begin anywhere.
+    #[inline(always)]
+    pub(super) const fn skipped_by(&self, packet: Packet) -> u64 {
+        let is_continued = packet.connection == self.id && self.highest > 0;
+        if is_continued { packet.number.saturating_sub(self.highest + 1) } else { 0 }
+    }
+
     /// Judges a datagram, and remembers it.
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the two halves")]

@@ -19,7 +19,12 @@ impl Ingress {
         next: &mut ToServerMessages<'_>,
         source: Source,
     ) {
-        let timed = next.take_timed();
+        let mut timed = next.take_timed();
+        // The last piece stands for its request, since it usually completes it.
+        if piece.offset + piece.bytes.len() == piece.total {
+            self.requests_read += 1;
+            timed = self.sampler.choose(piece.request.request, timed, self.now);
+        }
         if self.room_for_tail(source.is_heavy).is_none() {
             self.refuse(reply, piece.request.request, Refusal::Overloaded, 0);
             return;

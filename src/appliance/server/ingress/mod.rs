@@ -5,7 +5,7 @@
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
 //! - `reassembly` joins short data that comes in pieces, and `runs` requests that follow each other.
 //! - `long_data` passes on the pieces of longer data, and notes which readers take it.
-//! - `timing` measures this role's part in a timed request.
+//! - `timing` times a sample of the requests, and `traffic` counts and probes each client.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
 //!
 //! **Why.** Clients have their own socket, so a flood of requests cannot displace a peer's frames. Unauthenticated data
@@ -62,6 +62,8 @@ use self::query_quota::QueryRing;
 use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 pub use self::status::About;
+use self::timing::{Recipient, Sampler};
+use self::traffic::Traffic;
 use self::unvalidated::Unvalidated;
 use crate::description;
 use crate::key_rotation::{NewKeys, usage};
@@ -83,11 +85,13 @@ mod reply_packer;
 mod runs;
 mod status;
 mod timing;
+mod traffic;
 mod unvalidated;
 
-/// Memory for address validation, connections and path MTUs.
+/// Memory for address validation, connections, path MTUs and the counts of each client.
 pub const PROOF_BYTES: usize = Addresses::BYTES
     + PathMtus::BYTES
+    + Traffic::BYTES
     + Unvalidated::BYTES
     + DATAGRAMS * (size_of::<(Reply, Challenge)>() + size_of::<(Reply, Connection)>());
 /// Memory for datagrams that wait for space in the ring, or for the rest of their data.
@@ -182,6 +186,12 @@ pub struct Ingress {
     plain: Box<[u8]>,
     requests: Outlet<RequestSlot>,
     heavy_hitters: HeavyHitters,
+    /// Whether clients are counted and probed, and requests are sampled.
+    is_measuring: bool,
+    traffic: Traffic,
+    sampler: Sampler,
+    /// The requests so far in the datagram that is being read.
+    requests_read: u64,
     replies: Consumer<Outgoing>,
     queries: QueryRing,
     addresses: Addresses,
@@ -249,6 +259,10 @@ impl Ingress {
             refusals: Vec::with_capacity(refusals_max(payload_max)),
             stop_sender: None,
             heavy_hitters: HeavyHitters::new(),
+            is_measuring: true,
+            traffic: Traffic::new(),
+            sampler: Sampler::new(setup.about.started_ns),
+            requests_read: 0,
             secret: RandomState::new().hash_one(0),
             about: setup.about,
             narrow_path_client: None,
@@ -275,6 +289,7 @@ impl Ingress {
 
     fn queue_refusal(&mut self, reply: Reply, refused: Refused) {
         self.metrics.turned_away[usize::from(refused.reason.code()) - 1].add(1);
+        self.traffic.on_refused(Caller::of(&reply), self.now);
         if self.refusals.len() == self.refusals.capacity() {
             self.metrics.client_out_full.add(1);
             return;
@@ -301,7 +316,7 @@ impl Ingress {
             return None;
         }
         let packet = wire_connection::Packet::of(session, body)?;
-        let caller = Caller { address: from.address, principal: from.principal };
+        let caller = Caller::of(from);
         let is_overtaken = match self.addresses.connection(caller, self.now) {
             Some(window) => window.pass_on(packet),
             // The connection is forgotten, so nothing rules out that the datagram was overtaken.
@@ -367,6 +382,7 @@ impl Ingress {
                 }
             }
         }
+        self.count_datagram(from, body.len());
     }
 
     /// How many requests may follow one more request into the ring to `order`; `None` if not even that one fits.
@@ -393,12 +409,13 @@ impl Ingress {
         next: &mut ToServerMessages<'_>,
         source: Source,
     ) {
-        let timed = next.take_timed();
+        let timed = self.sampler.choose(request.request, next.take_timed(), self.now);
         // For the metrics, note when a client begins or ceases to state that its path carries only short datagrams.
         if !request.retry && (source.limit.is_some() || self.narrow_path_client.is_some()) {
             self.note_size_limit(reply.address, source.limit);
         }
         let Some(tail_max) = self.room_for_tail(source.is_heavy) else {
+            self.requests_read += 1;
             self.refuse(reply, request.request, Refusal::Overloaded, 0);
             return;
         };
@@ -418,6 +435,7 @@ impl Ingress {
                 if let Some(timed) = timed {
                     timing::mark(slot, timed, self.stamp);
                 }
+                self.requests_read += u64::from(slot.count());
                 slot.count().into()
             },
         );
@@ -633,7 +651,7 @@ impl Ingress {
         for (reply, refused) in refusals.drain(..) {
             pack_own_reply(packets, &reply, |body| refused.put(body), &mut send);
         }
-        reply_count += pack_answers(packets, replies, metrics, *now, &mut send);
+        reply_count += pack_answers(packets, replies, &mut self.sampler, &mut self.traffic, metrics, *now, &mut send);
         reply_count += pages.pop_batch(TAKE_MAX, |slot| {
             packets.add(&slot.reply, slot.instance, NO_GRANT, slot.message(), &mut send);
         });
@@ -690,6 +708,8 @@ fn pack_own_reply(
 fn pack_answers(
     packets: &mut Packets,
     replies: &mut Consumer<Outgoing>,
+    sampler: &mut Sampler,
+    traffic: &mut Traffic,
     metrics: &metrics::Ingress,
     now: LocalTime,
     send: &mut impl FnMut(&mut Packet),
@@ -702,11 +722,16 @@ fn pack_answers(
     let record_wait = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
     let mut answer_count = 0;
     replies.pop_batch(TAKE_MAX, |slot| {
+        if slot.bytes[0] == Timing::KIND {
+            let recipient = sampler.finish(slot, metrics);
+            if recipient == Recipient::Nobody {
+                return;
+            }
+        } else if slot.bytes[0] == Refused::KIND {
+            traffic.on_refused(Caller::of(&slot.reply), now);
+        }
         answer_count += usize::from(slot.count);
         ring_waits.add_n(slot.at, slot.count.into(), record_wait);
-        if slot.bytes[0] == Timing::KIND {
-            timing::add_ring_wait(slot);
-        }
         match AnswerRun::of_message(slot.message()) {
             Some(run) => packets.add_run(&slot.reply, slot.instance, slot.grant, run, send),
             None => packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), send),

@@ -197,6 +197,11 @@ impl Reload {
         self.rights.link(sleeper, self.denials.link())
     }
 
+    /// The name of a principal, or its id if this server does not know the name.
+    pub(crate) fn name_of(&mut self, principal: ordain_types::Principal) -> String {
+        self.denials.name_of(principal, &self.rights.config, &self.ring)
+    }
+
     /// The ring to one more ingress.
     pub(super) fn link_ingress(&mut self, sleeper: &Sleeper) -> NewKeys<Box<ClientKeys>> {
         let (outlet, end) = link(1, sleeper.waker());

@@ -13,7 +13,7 @@
 //! - `backlogs` shows and changes the registrations of participants; `relay` passes their outcomes on.
 //! - `journal` connects the replica to the journal's thread, and `archive` to the archive's.
 //! - `spare_ledger` gets and frees the memory for a state transfer.
-//! - `publish_metrics` and `wait_timing` produce the role's metrics; `timing` tells clients where requests wait.
+//! - `publish_metrics` and `wait_timing` produce the role's metrics; `timing` finds where requests wait.
 //! - `readiness` says whether requests may be numbered yet.
 //! - `stopping` decides when a server that was asked to stop may end.
 //! - `setup` creates the role, and `simulated` runs it in the simulator.
@@ -36,6 +36,7 @@ use ordain_protocol::transport::anti_replay::Arrival;
 use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Span};
 use ordain_wire::anti_replay::Postmark;
 use ordain_wire::archive::ArchiveMessage;
+use ordain_wire::path::PathMessage;
 use ordain_wire::{Features, PeerEnvelope};
 
 use self::journal::LastState;
@@ -92,7 +93,7 @@ const AT_ONCE: LocalTime = LocalTime::new(0);
 pub struct Waiter {
     ingress: u8,
     reply: Reply,
-    /// The client has asked for a TIMING.
+    /// The request may be timed, so that a TIMING goes before its answer.
     is_timed: bool,
 }
 
@@ -132,6 +133,7 @@ pub struct Order {
     plain: Box<[u8]>,
     /// When the most recently read datagram arrived at this host.
     last_arrival: LocalTime,
+    pauses: timing::pauses::Pauses,
     clock: Timekeeper,
     addresses: PeerAddresses,
     stopping: stopping::Stopping,
@@ -405,9 +407,14 @@ impl Order {
         if !self.replay_guard.check_replay(&mut self.replica, now.local, &arrival, got.socket, &mut self.out) {
             return;
         }
+        self.pauses.on_due(received_at);
         if Timekeeper::is_clock_message(body) {
             self.clock_datagram(from, body, host_stamps);
-        } else if ArchiveMessage::is_in(body) {
+            return;
+        }
+        // The sender does not count its probes either.
+        self.out.metrics.peer_received[from.server.index()].add(u64::from(!PathMessage::is_probe(body)));
+        if ArchiveMessage::is_in(body) {
             self.archive.archive_datagram(&self.replica, &mut self.out, self.readers.cache(), from, body, received_at);
         } else {
             self.replica_datagram(now, got, envelope, &arrival, age);
@@ -524,6 +531,9 @@ impl Role for Order {
     }
 
     fn turn(&mut self, began: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
+        if let Some(pause) = self.pauses.on_turn(began.local) {
+            self.out.metrics.host_pause_ns.record(pause.get());
+        }
         self.take_changes(began, io);
         let clock = self.clock.clock_view().at(began.oscillator);
         let now = Now { clock, local: began.local, heard: self.read_until(began, more_input) };
@@ -590,6 +600,8 @@ impl Role for Order {
         let wake_background = wake_archive.min(wake_clock);
         let work = requests_taken + protocol.work + readers.work + usize::from(wake_background == AT_ONCE);
         let wake = protocol.wake.min(readers.wake).min(wake_background).min(wake_metrics);
-        Turn::new(work, if has_more_input { AT_ONCE } else { wake.min(now.local.plus(TURN_EVERY)) })
+        let wake = if has_more_input { AT_ONCE } else { wake.min(now.local.plus(TURN_EVERY)) };
+        self.pauses.on_due(wake);
+        Turn::new(work, wake)
     }
 }

@@ -42,8 +42,8 @@ use crate::limits::slots;
 use crate::messages::{Outgoing, REPLY_MAX};
 use crate::rights::Right;
 use crate::rights::guard::Guard;
-use crate::time::ClockView;
 use crate::time::sealer::Sealer;
+use crate::time::{ClockView, Timekeeper};
 
 /// A datagram that waits to be sent.
 #[derive(Clone, Copy)]
@@ -152,6 +152,11 @@ impl Outbox<Waiter> for Out {
             tap.datagram(to, sender, body);
         }
         let is_probe = PathMessage::is_probe(body);
+        // What the peers receive of these shows each link's loss. Probes may be lost by design, and the clock has a
+        // socket of its own for most of its messages.
+        if !is_probe && !Timekeeper::is_clock_message(body) {
+            to.one().map_or(&self.metrics.peer_broadcasts, |peer| &self.metrics.peer_unicasts[peer.index()]).add(1);
+        }
         // The replica does not know which MACs and ciphers this server offers, so they are added to its features.
         let sender = Sender { speaks: sender.speaks.with(self.macs.offer()).with(self.sealer.offer), ..sender };
         // Where a path's size matters, nothing may make a datagram longer than the replica has planned.
@@ -233,6 +238,9 @@ impl Outbox<Waiter> for Out {
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         self.tap_output(|tap| tap.refuse(waiter.into(), refused));
         self.forget_late_retry(&refused.key);
+        if waiter.is_timed && refused.is_final {
+            self.timings.forget(refused.key);
+        }
         // If this server is no member because the state of its instance is lost, an operator must decide. The client
         // learns of that from the detail `LOST`, and from the envelope which instance is meant.
         let lost_instance = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };

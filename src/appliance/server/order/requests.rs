@@ -71,7 +71,10 @@ impl Intake {
                     arrivals.add_n(slot.at, slot.count().into(), |arrived_at, count| {
                         record_wait(replica, now.local.since(arrived_at), count, out);
                     });
-                    let waiter = Waiter { ingress, reply: slot.reply, is_timed: slot.want == Want::TimedPlace };
+                    // The answer goes to the newest attempt. If a retry ended the timing, slow requests would be
+                    // missing from the samples.
+                    let is_timed = slot.want == Want::TimedPlace || (slot.is_retry && out.timings.is_active());
+                    let waiter = Waiter { ingress, reply: slot.reply, is_timed };
                     take(replica, now, slot, waiter, rules, out);
                     slot.count().into()
                 });
@@ -136,9 +139,10 @@ fn take(
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
         Want::Relay => out.on_relay(replica, now, slot.payload(), waiter),
         Want::Place | Want::TimedPlace => {
-            let in_flight_before = if waiter.is_timed { begin_timing(replica, slot, out) } else { 0 };
+            let is_timed = slot.want == Want::TimedPlace;
+            let in_flight_before = if is_timed { begin_timing(replica, slot, out) } else { 0 };
             runs::submit(replica, now, slot, waiter, out);
-            if waiter.is_timed {
+            if is_timed {
                 note_timed_submission(replica, in_flight_before, out);
             }
         }
@@ -160,10 +164,11 @@ fn take_piece(
         refuse(replica, &slot, waiter, out);
         return;
     }
-    let waiter = Waiter { is_timed: slot.want == Want::TimedPiece, ..waiter };
-    let in_flight_before = if waiter.is_timed { begin_timing(replica, &slot, out) } else { 0 };
+    let is_timed = slot.want == Want::TimedPiece;
+    let waiter = Waiter { is_timed: is_timed || waiter.is_timed, ..waiter };
+    let in_flight_before = if is_timed { begin_timing(replica, &slot, out) } else { 0 };
     runs::submit_long(replica, now, &slot, &data, waiter, out);
-    if waiter.is_timed {
+    if is_timed {
         note_timed_submission(replica, in_flight_before, out);
     }
 }

@@ -230,6 +230,7 @@ impl Order {
             last_arrival: LocalTime::default(),
             clock,
             addresses: setup.whereabouts,
+            pauses: super::timing::pauses::Pauses::new(),
             stopping: stopping::Stopping::default(),
             published: publish_metrics::Published::default(),
             claims: duplicate_id::Claims::default(),

@@ -142,7 +142,7 @@ impl Roles {
         };
         let (mut order, ingress) = host.run(|| {
             let order = Order::new(order).with_encryption(encryption);
-            let ingress = Ingress::new(ingress).with_encryption(encryption);
+            let ingress = Ingress::new(ingress).with_encryption(encryption).without_measuring();
             (order, ingress)
         });
         let (new_rights, incoming) = ring(1);

@@ -1,50 +1,36 @@
-//! Where requests spend their time on this server, second by second, as interval logs beside the stats file.
+//! The files of a server's interval logs, beside its stats file.
 //!
-//! | tag | from | to |
-//! |---|---|---|
-//! | `ring` | a request came in with a client's datagram | the role `order` takes it |
-//! | `order` | it is stamped | all have promised past it, a majority holds it, and it is answered |
-//! | `majority` | it is stamped | a majority holds it |
-//! | `promise` | a majority holds it | all have promised past it |
-//! | `answer` | it is ordered | its answer is packed for the client |
-//!
-//! **Why from the metrics.** The roles record their stages in cumulative histograms (`stats::metrics`), and each row is
-//! one second's increase. So a row costs the roles nothing: the stats writer writes it, and may block on the disk.
 //! **Rotation.** A log that reaches half of `hist.disk` is renamed to `server-N.1.hlog`, replacing the previous one. A
 //! restarted server appends to the existing log and notes its start there. A log that somebody else renames, removes or
 //! truncates, as logrotate does, begins again under its name within a second.
-//! **Limits**: the resolution is 1/32 of the value, as in the stats file. **Not here**: the format ([`ordain_hist`]).
+//! **Limits**: the resolution is 1/16 of the value. **Not here**: the format ([`ordain_hist`]), and what an interval
+//! holds (`intervals`).
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use hdrhistogram::Histogram;
 use ordain_hist::write::Writer;
 use ordain_os::clock;
-use ordain_stats::cells::{self, BUCKETS, VALUE_MAX, bucket_end};
+use ordain_stats::cells::VALUE_MAX;
 use ordain_stats::file::{is_at, is_full};
-use ordain_types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span, Timestamp};
 use tracing::{info, warn};
 
-use super::metrics_view::RoleMetrics;
+use super::intervals::{Clocks, Interval};
 use crate::host::permissions;
 
+/// A log gets a new header if its times are this far from the time of day, as after a step of the clock.
+const DRIFT_MAX: Span = Span::millis(250);
 /// How long to wait before retrying after a failed write.
 const AGAIN: Span = Span::secs(10);
 /// Maximum length of a truncated row at the end of a log.
 const ROW_MAX: u64 = 1 << 20;
-/// The mode of a log that root creates, and what is added to it in a directory that a group shares.
+/// The mode of a log, and what root adds to it in a directory that a group shares.
 const LOG_MODE: u32 = 0o644;
 const GROUP_WRITE_IF_SHARED: u32 = 0o020;
-
-/// A stage, and its bucket counts when its last row was written.
-#[derive(Debug)]
-struct Stage {
-    tag: &'static str,
-    counted: Vec<u64>,
-}
 
 /// The log that is being written.
 #[derive(Debug)]
@@ -60,10 +46,14 @@ pub struct LatencyLogs {
     path: PathBuf,
     /// The size in bytes at which a log is rotated.
     full: u64,
-    stages: [Stage; 5],
     row: Histogram<u64>,
     open: Option<Open>,
-    since: LocalTime,
+    /// One moment by both clocks, from which the time of day of any other follows.
+    origin: Clocks,
+    /// The bytes that this process has written, to all files.
+    written: u64,
+    /// When the interval begins that is written next.
+    next_start: LocalTime,
     again_at: LocalTime,
     is_failing: bool,
 }
@@ -72,40 +62,53 @@ impl LatencyLogs {
     /// A writer for server `id` in `dir` that uses at most `disk` bytes; `None` if `disk` is zero.
     #[must_use]
     pub fn new(dir: &Path, id: u8, disk: usize) -> Option<Self> {
-        let stage = |tag| Stage { tag, counted: vec![0; BUCKETS] };
-        let row = Histogram::new_with_bounds(1, VALUE_MAX, 2).ok()?;
+        // One digit keeps a row short, and still gives 16 steps for each doubling.
+        let row = Histogram::new_with_bounds(1, VALUE_MAX, 1).ok()?;
+        let now = clock::monotonic();
         (disk > 0).then(|| Self {
             path: dir.join(format!("server-{id}.hlog")),
             // The log shares the space with the one that was put aside.
             full: disk as u64 / 2,
-            stages: ["ring", "order", "majority", "promise", "answer"].map(stage),
             row,
             open: None,
-            since: clock::monotonic(),
+            origin: Clocks { local: now, wall: clock::realtime() },
+            written: 0,
+            next_start: now,
             again_at: LocalTime::default(),
             is_failing: false,
         })
     }
 
-    /// Writes the rows for the second that ended at `now`.
-    pub fn row(&mut self, metrics: &RoleMetrics, now: LocalTime) {
-        let from = std::mem::replace(&mut self.since, now);
-        self.write(now, |logs, open| {
-            for stage in &mut logs.stages {
+    /// The bytes that this process has written so far.
+    pub(crate) const fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Writes the rows and the activity of an interval.
+    pub(crate) fn interval(&mut self, interval: &Interval) {
+        let Interval { start, rows, activity } = interval;
+        if self.wall_at(*start).get().abs_diff(activity.at.get()) > DRIFT_MAX.get() {
+            self.origin = Clocks { local: *start, wall: activity.at };
+            self.open = None;
+        }
+        self.next_start = *start;
+        self.write(*start, |logs, open| {
+            let offset = start.since(open.base);
+            open.writer.activity(offset, activity)?;
+            for (tag, values) in rows {
                 logs.row.reset();
-                let counted = counted(metrics, stage.tag);
-                let grown = counted.iter().zip(&stage.counted).map(|(now, then)| now.saturating_sub(*then)).enumerate();
-                for (bucket, more) in grown.filter(|(_, more)| *more > 0) {
-                    // A histogram with two significant digits has the resolution and the range for all these buckets.
-                    logs.row.saturating_record_n(bucket_end(bucket), more);
+                for (value, count) in values {
+                    logs.row.saturating_record_n(*value, *count);
                 }
-                stage.counted = counted;
-                if !logs.row.is_empty() {
-                    open.writer.row(Some(stage.tag), from.since(open.base), now.since(from), &logs.row)?;
-                }
+                open.writer.row(Some(tag), offset, activity.length(), &logs.row)?;
             }
             Ok(())
         });
+        self.next_start = start.plus(activity.length());
+    }
+
+    fn wall_at(&self, time: LocalTime) -> Timestamp {
+        Timestamp::new((self.origin.wall.get() + time.get()).saturating_sub(self.origin.local.get()))
     }
 
     /// Records an event, to be shown in plots of the log.
@@ -119,7 +122,9 @@ impl LatencyLogs {
             return;
         }
         let done = self.take(now).and_then(|mut open| {
+            let len_before = open.writer.len();
             write(self, &mut open)?;
+            self.written += open.writer.len().saturating_sub(len_before);
             self.open = Some(open);
             Ok(())
         });
@@ -135,7 +140,7 @@ impl LatencyLogs {
                     self.is_failing = true;
                     let fix = if is_full(&cause) { "; free disk space, or lower hist.disk" } else { "" };
                     warn!(
-                        "{}: {cause}{fix}. Per-stage latencies are not recorded until this file can be written",
+                        "{}: {cause}{fix}. Latencies are not recorded until this file can be written",
                         self.path.display()
                     );
                 }
@@ -155,7 +160,9 @@ impl LatencyLogs {
         }
         let file = self.open_file()?;
         let whole = whole_lines(&file)?;
-        Ok(Open { writer: Writer::go_on(file, whole, clock::realtime())?, base: now })
+        // An event may open the log, and the interval in which it lies must not begin before the base.
+        let base = now.min(self.next_start);
+        Ok(Open { writer: Writer::go_on(file, whole, self.wall_at(base))?, base })
     }
 
     /// Whether the log's name still leads to all that `writer` wrote.
@@ -169,6 +176,14 @@ impl LatencyLogs {
         permissions::make_dir(dir)?;
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path);
         let file = file.map_err(|cause| permissions::explain_state(cause, &self.path, dir))?;
+        // The service's umask protects its journal. A log is for everybody who can reach it, like the stats file. One
+        // that root has set up for a shared directory is readable already, and some file systems have no modes.
+        if let Ok(found) = file.metadata()
+            && found.is_file()
+            && found.permissions().mode() & LOG_MODE != LOG_MODE
+        {
+            let _ = file.set_permissions(Permissions::from_mode(found.permissions().mode() | LOG_MODE));
+        }
         if is_new {
             // A file that root has created goes to the directory's owner, so that the service can still write it.
             permissions::hand_over(&self.path, LOG_MODE, GROUP_WRITE_IF_SHARED);
@@ -190,78 +205,60 @@ fn whole_lines(file: &File) -> io::Result<u64> {
     Ok(end.iter().rposition(|byte| *byte == b'\n').map_or(from, |at| from + at as u64 + 1))
 }
 
-/// The cumulative bucket counts of a stage.
-fn counted(metrics: &RoleMetrics, tag: &str) -> Vec<u64> {
-    let buckets = |histogram: &cells::Histogram| (0..BUCKETS).map(|bucket| histogram.count(bucket)).collect::<Vec<_>>();
-    match tag {
-        "ring" => buckets(&metrics.order.ring_wait_ns),
-        "order" => buckets(&metrics.order.order_ns),
-        "majority" => buckets(&metrics.order.majority_wait_ns),
-        "promise" => buckets(&metrics.order.promise_wait_ns),
-        // The stage "answer" is measured by each ingress.
-        _ => metrics.ingresses.iter().fold(vec![0; BUCKETS], |mut sum, ingress| {
-            for (sum, more) in sum.iter_mut().zip(buckets(&ingress.answer_wait_ns)) {
-                *sum += more;
-            }
-            sum
-        }),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use ordain_hist::activity::Activity;
     use ordain_hist::series::Log;
-    use ordain_stats::file::Owner;
 
     use super::*;
-    use crate::reporting::stats_file;
 
-    const SECOND: Span = Span::secs(1);
+    /// The interval that begins so many seconds after the log's origin, with ten requests.
+    fn interval(logs: &LatencyLogs, second: u64) -> Interval {
+        let start = logs.origin.local.plus(Span::secs(second));
+        let activity = Activity { at: logs.wall_at(start), ms: 1_000, answered: 10, ..Activity::default() };
+        Interval { start, rows: vec![("order", vec![(50_000 + 1_000 * second, 10)])], activity }
+    }
 
     #[test]
-    fn a_row_has_what_its_second_added_and_a_restart_goes_on_with_the_log() {
+    fn a_restart_goes_on_with_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let order = Owner::in_memory();
-        let ingress = Owner::in_memory();
-        let metrics = stats_file::views(&order, std::slice::from_ref(&ingress));
+        let path = dir.path().join("server-3.hlog");
         for life in 1..=2 {
-            let mut stages = LatencyLogs::new(dir.path(), 3, 1 << 20).unwrap();
-            let mut now = stages.since;
-            stages.event(now, &format!("life {life}"));
-            for _ in 0..3 {
-                now = now.plus(SECOND);
-                order.ring_wait_ns.record_n(50_000, 10);
-                ingress.answer_wait_ns.record_n(20_000, 5);
-                stages.row(&metrics, now);
+            let mut logs = LatencyLogs::new(dir.path(), 3, 1 << 20).unwrap();
+            logs.event(logs.origin.local, &format!("life {life}"));
+            for second in 0..3 {
+                logs.interval(&interval(&logs, second));
             }
             // Killed while it wrote.
-            let path = dir.path().join("server-3.hlog");
-            fs::write(&path, fs::read_to_string(&path).unwrap() + "Tag=ring,3.000,1.0").unwrap();
+            fs::write(&path, fs::read_to_string(&path).unwrap() + "Tag=order,3.000,1.0").unwrap();
         }
-        let log = Log::read(&dir.path().join("server-3.hlog")).unwrap();
-        let series = |tag: &str| {
-            let series = log.series.iter().find(|series| series.tag.as_deref() == Some(tag)).unwrap();
-            (series.points.iter().map(|point| point.count).collect::<Vec<_>>(), series.points[1].p50())
-        };
-        // A new incarnation assumes that its metrics start at zero. In this test they do not, hence the 40.
-        assert_eq!(series("ring").0, [10, 10, 10, 40, 10, 10]);
-        assert!(series("ring").1.abs_diff(50_000) <= 50_000 / 16 && series("answer").1.abs_diff(20_000) <= 20_000 / 16);
-        assert_eq!((log.series.len(), log.is_cut), (2, true));
+        let log = Log::read(&path).unwrap();
+        let points = &log.series[0].points;
+        assert_eq!(points.iter().map(|point| point.count).collect::<Vec<_>>(), [10; 6]);
+        assert!(points[0].p50().abs_diff(50_000) <= 50_000 / 16);
+        assert_eq!((log.series.len(), log.activities.len(), log.is_cut), (1, 6, true));
         assert_eq!(log.events.iter().map(|(_, text)| &text[..]).collect::<Vec<_>>(), ["life 1", "life 2"]);
+    }
+
+    #[test]
+    fn the_log_follows_a_step_of_the_clock() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut logs = LatencyLogs::new(dir.path(), 1, 1 << 20).unwrap();
+        logs.interval(&interval(&logs, 0));
+        let mut stepped = interval(&logs, 1);
+        stepped.activity.at = stepped.activity.at.plus(Span::secs(3_600));
+        logs.interval(&stepped);
+        let log = Log::read(&dir.path().join("server-1.hlog")).unwrap();
+        let apart = log.series[0].points[1].at.since(log.series[0].points[0].at);
+        assert!(apart.get().abs_diff(Span::secs(3_601).get()) < Span::millis(5).get(), "{apart:?}");
     }
 
     #[test]
     fn logs_stay_within_their_disk_limit() {
         let dir = tempfile::tempdir().unwrap();
-        let order = Owner::in_memory();
-        let ingress = Owner::in_memory();
-        let metrics = stats_file::views(&order, std::slice::from_ref(&ingress));
-        let mut stages = LatencyLogs::new(dir.path(), 1, 16_384).unwrap();
-        let mut now = stages.since;
+        let mut logs = LatencyLogs::new(dir.path(), 1, 16_384).unwrap();
         for second in 0..500 {
-            now = now.plus(SECOND);
-            order.order_ns.record_n(1_000 * (second + 1), 10);
-            stages.row(&metrics, now);
+            logs.interval(&interval(&logs, second));
         }
         let files: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert_eq!(files.len(), 2);

@@ -3,6 +3,7 @@
 //! - [`metrics_view`] reads the roles' metrics.
 //! - [`stats_file`] maintains the stats file and [`latency_logs`] the interval logs; `stats_writer` is the thread that
 //!   waits for the disk on their behalf.
+//! - `intervals` decides what those logs get; `client_table` brings it the counts of each client.
 //! - `systemd` notifies the service manager; `lasting` decides when a condition is worth a line in the log.
 //!
 //! **Not here**: which conditions are reported (`supervisor`).
@@ -10,6 +11,8 @@ use std::time::Duration;
 
 use ordain_types::{ServerSet, Span};
 
+pub(crate) mod client_table;
+pub(crate) mod intervals;
 pub(crate) mod lasting;
 pub mod latency_logs;
 pub mod metrics_view;

@@ -8,13 +8,14 @@
 //! (`stats`).
 use std::fs;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use ordain_engine::worker::{Running, WorkerReport, WorkerStats};
 use ordain_hist::events::Change;
 use ordain_os::clock;
 use ordain_os::net::Drops;
 use ordain_protocol::replica::Step;
+use ordain_stats::cells::Counter;
 use ordain_stats::commit::Commit;
 use ordain_stats::errors::{CHANGES, ErrorLog, Errors, PanicMessage};
 use ordain_stats::file::{BlockSlot, Builder, FileError, Mirror, Owner, Stats, View};
@@ -26,6 +27,7 @@ use ordain_types::{Epoch, LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
 use serde_json::{Value, json};
 use tracing::{error, warn};
 
+use super::intervals::Interval;
 use super::latency_logs::LatencyLogs;
 use super::metrics_view::RoleMetrics;
 use super::stats_writer::{Files, StatsWriter};
@@ -126,6 +128,7 @@ impl Planned {
             then: Sums::default(),
             recent: Default::default(),
             delays: Default::default(),
+            logged_bytes: Arc::default(),
         };
         Ok(Blocks { order, probe, ingresses, cores, file })
     }
@@ -189,6 +192,8 @@ pub struct StatsFile {
     recent: RecentLatencies,
     /// Delays of each peer's datagrams.
     delays: [Recent; SERVERS_MAX],
+    /// Set by the stats writer.
+    logged_bytes: Arc<Counter>,
 }
 
 impl StatsFile {
@@ -231,6 +236,22 @@ impl StatsFile {
         });
     }
 
+    /// Adds an interval to the interval log.
+    pub(crate) fn log_interval(&mut self, interval: Interval) {
+        let logged_bytes = Arc::clone(&self.logged_bytes);
+        self.writer.write(move |files| {
+            if let Some(logs) = &mut files.latency_logs {
+                logs.interval(&interval);
+                logged_bytes.set(logs.written());
+            }
+        });
+    }
+
+    /// The bytes that the interval log has taken since the start.
+    pub(crate) fn logged_bytes(&self) -> u64 {
+        self.logged_bytes.get()
+    }
+
     /// Reads the sockets' drop counters, which may be ahead of the counts that came with received datagrams.
     pub(crate) fn read_socket_drops(&mut self, engine: &mut WorkerReport) {
         let dropped = self.drops.as_mut().map_or(0, Drops::total);
@@ -262,7 +283,6 @@ impl StatsFile {
     /// Marks the server as alive, and computes rates once a second.
     pub(crate) fn poll(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, now: LocalTime) {
         if now.since(self.since) >= RATES_EVERY {
-            self.writer.write_unless_busy(row(metrics, now));
             self.update_rates(metrics, engine, now);
             self.update_percentiles(metrics);
         }
@@ -368,23 +388,11 @@ impl StatsFile {
         self.log_event(format!("epoch {epoch}: {}", step.reason.name()));
     }
 
-    /// Records how the server ended, and logs the latencies of its unfinished second.
-    pub(crate) fn ended(&mut self, how: Ended, metrics: &RoleMetrics) {
-        // A log states lengths in milliseconds, and a row must have one.
-        self.writer.write(row(metrics, clock::monotonic().plus(Span::millis(1))));
+    /// Records how the server ended, and waits for the disk.
+    pub(crate) fn ended(&mut self, how: Ended) {
         self.block.ended.set(how.number());
         self.refresh();
         self.writer.finish();
-    }
-}
-
-/// The job that logs the latencies since the last row, in a row that ends at `end`.
-fn row(metrics: &RoleMetrics, end: LocalTime) -> impl FnOnce(&mut Files) + Send + use<> {
-    let metrics = metrics.clone();
-    move |files| {
-        if let Some(logs) = &mut files.latency_logs {
-            logs.row(&metrics, end);
-        }
     }
 }
 
@@ -452,7 +460,7 @@ mod tests {
         let read = Snapshot::read(&path).unwrap();
         assert_eq!(read.block("order").unwrap().value("ordered"), Some(501));
         assert_eq!(read.panic_message.unwrap().text, "order number 7 after 9");
-        blocks.file.ended(Ended::Died, &metrics);
+        blocks.file.ended(Ended::Died);
         assert_eq!(Snapshot::read(&path).unwrap().block("house").unwrap().value("ended"), Some(Ended::Died.number()));
     }
 
@@ -467,19 +475,6 @@ mod tests {
             let read = Snapshot::read(blocks.file.path().unwrap()).unwrap();
             assert_eq!(read.distribution("order", "order_ns").unwrap().count(), count);
         }
-    }
-
-    #[test]
-    fn a_server_that_ends_logs_its_last_requests() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut blocks = Planned::new(&["order".to_owned()], 1).make(dir.path(), 2).unwrap();
-        let latency_logs = LatencyLogs::new(dir.path(), 2, 1 << 20);
-        blocks.file.writer.write(|files| files.latency_logs = latency_logs);
-        blocks.file.detach();
-        blocks.order.order_ns.record_n(50_000, 7);
-        blocks.file.ended(Ended::Drained, &views(&blocks.order, &blocks.ingresses));
-        let log = ordain_hist::series::Log::read(&dir.path().join("server-2.hlog")).unwrap();
-        assert_eq!(log.series[0].points[0].count, 7);
     }
 
     #[test]

@@ -195,10 +195,22 @@ impl DenialLog {
                 continue;
             }
             logged.insert(denial.case());
-            let name = name.cloned().unwrap_or_else(|| format!("id {:016x}", denial.principal.get()));
-            lines.push(line(&name, denial.address, denial.why, keys));
+            lines.push(line(&self.name_or_id(denial.principal), denial.address, denial.why, keys));
         }
         lines
+    }
+
+    /// The name of a principal, or its id if nothing here names it.
+    pub(crate) fn name_of(&mut self, principal: Principal, config: &Config, keys: &Keyring) -> String {
+        // An unknown name is looked for once after each reload, so that a disk that hangs seldom stops the caller.
+        if self.learnt.is_none() && !self.names.contains_key(&principal) {
+            self.learn_names(config, keys);
+        }
+        self.name_or_id(principal)
+    }
+
+    fn name_or_id(&self, principal: Principal) -> String {
+        self.names.get(&principal).cloned().unwrap_or_else(|| format!("id {:016x}", principal.get()))
     }
 
     fn learn_names(&mut self, config: &Config, keys: &Keyring) {

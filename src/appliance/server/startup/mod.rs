@@ -61,6 +61,8 @@ use crate::order::peer_resolver::PeerResolver;
 use crate::order::queries::{self, ReaderLink};
 use crate::order::{self, IngressLink, Order, PeerSocket};
 use crate::reporting::POLL_EVERY;
+use crate::reporting::client_table;
+use crate::reporting::intervals::Intervals;
 use crate::reporting::latency_logs::LatencyLogs;
 use crate::reporting::metrics_view::RoleMetrics;
 use crate::reporting::stats_file::{self, StatsFile};
@@ -207,6 +209,8 @@ pub struct Assembly {
     pub lookout: PeerResolver,
     /// Rereads the keys while the server runs.
     pub reload: Reload,
+    /// What its latency log gets.
+    pub(crate) intervals: Intervals,
     pub(super) journal: JournalWatch,
     pub(super) last_refusals: LastRefusals,
     table: Table,
@@ -530,25 +534,28 @@ fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, ingress: &Sleepe
 }
 
 /// Creates every ingress of the map with `make`, each with its sockets, its metrics and its link to `order`.
+/// Also returns their tables of clients.
 fn ingresses(
     plan: &Plan<'_>,
     sleepers: &[Sleeper],
     parts: impl Iterator<Item = (Vec<Socket>, Owner<metrics::Ingress>)>,
     mut make: impl FnMut(IngressEnds, SocketId, Owner<metrics::Ingress>, &Sleeper) -> Ingress,
-) -> (Vec<IngressLink>, Vec<RoleWithSockets>) {
+) -> (Vec<IngressLink>, Vec<RoleWithSockets>, Vec<client_table::Table>) {
     let workers = plan.map.cores().zip(sleepers).flat_map(|(worker, sleeper)| {
         (0..worker.roles.len()).filter(|at| worker.roles[*at] == Part::Ingress).map(move |at| (worker, sleeper, at))
     });
     let mut links = Vec::new();
+    let mut traffic = Vec::new();
     let mut roles = Vec::new();
     for ((worker, sleeper, role_index), (sockets, metrics)) in workers.zip(parts) {
         let (link, ends) = rings(plan, worker, &sleepers[plan.order_worker()], sleeper);
         let socket = SocketId::new(first_socket(plan, role_index));
         let role = Box::new(make(ends, socket, metrics, sleeper));
+        traffic.push(role.traffic());
         links.push(link);
         roles.push(RoleWithSockets { role, sockets });
     }
-    (links, roles)
+    (links, roles, traffic)
 }
 
 /// Gives `order` its sockets, and the thread `egress` if there is to be one. Also returns how that runs.
@@ -663,7 +670,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     // Recover the replica's state from the disk.
     let about = about(&plan, &metrics, &blocks.file);
     let sleepers = sleepers(&plan, &stop)?;
-    let started = recovery::start(&plan, &mut protocol, why_not_bootstrap, &mut blocks.file, &metrics, &sleepers)?;
+    let started = recovery::start(&plan, &mut protocol, why_not_bootstrap, &mut blocks.file, &sleepers)?;
     let (journal, last_state) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
     // Create the roles, and the rings between them.
@@ -686,7 +693,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         };
         Ingress::new(setup).with_encryption(encryption).reloading(reload.link_ingress(sleeper), reload.denials.link())
     };
-    let (links, ingresses) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
+    let (links, ingresses, traffic) = ingresses(&plan, &sleepers, clients.into_iter().zip(blocks.ingresses), ingress);
     let setup = order::OrderSetup {
         settings: protocol,
         socket: SocketId::new(0),
@@ -737,6 +744,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         shared: config.shared().names(),
         lookout: resolver,
         reload,
+        intervals: Intervals::new(id, config.servers().len(), traffic, clock::monotonic()),
         journal,
         last_refusals,
         table: Table { rows, egress, journal_ring: plan.used_ring(), bytes, spare, pages },

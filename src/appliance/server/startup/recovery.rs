@@ -37,7 +37,6 @@ use crate::host::memory_check;
 use crate::order::Waiter;
 use crate::order::journal::Started;
 use crate::order::spare_ledger::LedgerBuilder;
-use crate::reporting::metrics_view::RoleMetrics;
 use crate::reporting::stats_file::StatsFile;
 use crate::reporting::systemd;
 
@@ -54,7 +53,6 @@ pub(super) fn start(
     settings: &mut Settings,
     objection: Option<Finding>,
     stats: &mut StatsFile,
-    metrics: &RoleMetrics,
     sleepers: &[Sleeper],
 ) -> Result<Started, StartError> {
     // The server must not start if the install of a successor instance was interrupted.
@@ -69,7 +67,7 @@ pub(super) fn start(
             stats.block().disk_finding.set(finding(&problem).unwrap_or(Finding::JournalUnusable) as u64);
             let _ = stats.publish(&plan.labels(&[]));
             // `Drained` says only that no request was left unanswered, and this server has taken none.
-            stats.ended(Ended::Drained, metrics);
+            stats.ended(Ended::Drained);
             return Err(refusal(&problem));
         }
     };

@@ -39,6 +39,7 @@ use crate::journal_watch::save::OnDisk;
 pub use crate::limits::DRAIN_MAX;
 use crate::order::ENDS_ORDER;
 pub use crate::reporting::POLL_EVERY;
+use crate::reporting::intervals::Clocks;
 use crate::reporting::stats_file::StatsFile;
 use crate::reporting::systemd::Manager;
 use crate::startup::Assembly;
@@ -96,6 +97,10 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         let mut engine = server.report();
         server.figures.read_socket_drops(&mut engine);
         server.figures.poll(&server.counts, &engine, now);
+        let clocks = Clocks { local: clock::monotonic(), wall: clock::realtime() };
+        if server.intervals.poll(&server.counts, server.figures.logged_bytes(), clocks) {
+            end_interval(&mut server, clocks);
+        }
         server.lookout.poll(&server.counts, &mut server.figures, now);
         progress.poll(&mut server, &systemd, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
@@ -130,7 +135,15 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         }
     }
     restorer.check(&mut server);
+    end_interval(&mut server, Clocks { local: clock::monotonic(), wall: clock::realtime() });
     end(server, stop_asked_at)
+}
+
+/// Ends an interval of the latency log.
+fn end_interval(server: &mut Assembly, now: Clocks) {
+    let name_of = |principal| server.reload.name_of(principal);
+    let interval = server.intervals.end(&server.counts, server.figures.block(), name_of, now);
+    server.figures.log_interval(interval);
 }
 
 /// Logs what runs where, and where the stats file is.
@@ -192,7 +205,7 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     info!("since startup, this server counted: {metrics}{}", engine_counters(&engine));
     if died || stop_asked_at.is_none() {
         error!("a worker thread ended unexpectedly");
-        stats_file.ended(Ended::Died, &metrics);
+        stats_file.ended(Ended::Died);
         return End::Died;
     }
     let left = metrics.order.under_way.get();
@@ -210,17 +223,17 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     // The requests of a lost instance cannot be answered by waiting.
     if left > 0 && metrics.order.state.get() != State::Lost.number() {
         error!(left, "stopped before all requests were finished, because the other servers did not respond in time");
-        stats_file.ended(Ended::Cut, &metrics);
+        stats_file.ended(Ended::Cut);
         return End::Cut { left };
     }
     if on_disk == OnDisk::Failed {
-        stats_file.ended(Ended::Cut, &metrics);
+        stats_file.ended(Ended::Cut);
         return End::Unsaved;
     }
     if needed != Needed::Yes {
         info!("stopped gracefully");
     }
-    stats_file.ended(Ended::Drained, &metrics);
+    stats_file.ended(Ended::Drained);
     End::Drained
 }
 

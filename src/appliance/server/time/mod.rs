@@ -559,6 +559,9 @@ impl Timekeeper {
         for (index, cell) in metrics.clock_pair_ns.iter().enumerate() {
             cell.set(self.pair(now, index).map_or(0, Span::get));
         }
+        for (index, cell) in metrics.round_trip_ns.iter().enumerate() {
+            cell.set(ServerId::from_index(index).and_then(|peer| self.round_trip_to(peer)).map_or(0, Span::get));
+        }
         for (index, cell) in metrics.clock_loss_ppm.iter().enumerate() {
             let loss = ServerId::from_index(index).and_then(|server| self.clock.loss_ppm(server));
             cell.set(loss.map_or(u64::MAX, u64::from));

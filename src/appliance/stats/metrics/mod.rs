@@ -57,6 +57,8 @@ pub const INGRESS_ELEMENTS: usize = 8;
 const SERVERS: [&str; SERVERS_MAX] = ["1", "2", "3", "4", "5", "6", "7"];
 /// The quantiles that are reported for the latencies of the last second.
 pub const QUANTILES: [&str; 4] = ["p50", "p99", "p999", "max"];
+/// The parts of a request's time in the cluster, named as in the breakdown of a load test.
+pub const PARTS: [&str; 4] = ["server_queues", "network_between_servers", "disk_sync", "slowest_peer"];
 /// Number of principals whose shares are reported.
 pub const SHARES: usize = 8;
 /// Words of 8 bytes that a principal's name takes.
@@ -372,6 +374,14 @@ blocks! {
         /// The stage `answer`: from an entry's delivery until its answer is packed into a datagram, which leaves at the
         /// end of the turn.
         answer_wait_ns: Histogram, "ns";
+        /// How long a sample of the requests took, from their arrival in the kernel until their answer was sent.
+        request_ns: Histogram, "ns";
+        /// The parts into which the time of each sampled request is divided.
+        part_ns: Histogram of PARTS, "ns";
+        /// The part `slowest_peer` of the sampled requests, added up for each server that was late.
+        late_peer_ns: Counter of SERVERS, "ns";
+        /// The round trip to clients that send requests: the part `network to server`.
+        network_to_server_ns: Histogram, "ns";
     }
 
     /// The thread that serves `/metrics`.
@@ -480,6 +490,12 @@ blocks! {
         client_send_to: Gauge of ADDRESS, "";
         /// 1 for each server that has left gracefully, and has not rejoined since.
         peer_left: Gauge of SERVERS, "";
+        /// The names of the principals with the most requests or bytes in the last interval, 8 bytes per word.
+        top_name: Gauge of NAMES, "";
+        /// The requests that each of these principals sent to this server, retries included.
+        top_requests_per_s: Gauge of BUSIEST, "per_s";
+        /// The bytes that each of these principals sent to this server.
+        top_bytes_per_s: Gauge of BUSIEST, "per_s";
     }
 }
 

@@ -413,6 +413,16 @@ with_counters! {
         promise_wait_ns: Histogram, "ns";
         /// Timed requests that were answered without a latency measurement, because too many were in flight.
         timings_dropped: Counter, "";
+        /// Pauses of this host: times of 2 ms or more for which the thread that orders should have run, and did not.
+        host_pause_ns: Histogram, "ns";
+        /// Datagrams of the protocol that were queued for all peers at once.
+        peer_broadcasts: Counter, "";
+        /// Datagrams of the protocol that were queued for one peer, by server.
+        peer_unicasts: Counter of SERVERS, "";
+        /// Datagrams of the protocol that were accepted, by server.
+        peer_received: Counter of SERVERS, "";
+        /// The round trip to each server, as the clocks measure it; 0: unknown.
+        round_trip_ns: Gauge of SERVERS, "ns";
         /// How long it takes to write and sync a batch of the journal.
         journal_sync_ns: Histogram, "ns";
         /// One-way delay of a peer's datagrams, by server; measured while both trust cluster time, so it is off by at

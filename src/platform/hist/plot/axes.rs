@@ -9,9 +9,11 @@ use ordain_types::Timestamp;
 use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 
 use crate::percentiles::Percentile;
+use crate::time::readable;
 
 /// The height of the band for lost requests, as a share of that of the latencies.
 const BAND: f64 = 0.12;
+const DAY_S: f64 = 86_400.0;
 
 /// An axis with explicitly placed labels.
 pub(super) struct Axis {
@@ -47,6 +49,58 @@ impl Ranged for Axis {
 /// The axis of percentiles, which counts nines: 2 stands for 99 %, and 3 for 99.9 %.
 pub(super) fn nines_axis(end: f64) -> Axis {
     Axis { range: 0.0..end, labels: shares(end) }
+}
+
+/// The axis of time, in seconds since the curves' origin.
+pub(super) struct TimeAxis {
+    pub(super) range: Range<f64>,
+    /// The origin by the wall clock, if all curves have the same. The labels are then times of day.
+    pub(super) origin: Option<Timestamp>,
+}
+
+impl TimeAxis {
+    /// The distance of two labels in seconds, which gives at most nine.
+    fn step(&self) -> f64 {
+        const MINUTES: [f64; 6] = [1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
+        let least = (self.range.end - self.range.start) / 8.0;
+        let hours = [1.0, 2.0, 3.0, 6.0, 12.0].map(|hours| hours * 3_600.0);
+        let mut steps = MINUTES.into_iter().chain(MINUTES.map(|minutes| minutes * 60.0)).chain(hours);
+        steps.find(|step| *step >= least).unwrap_or((least / DAY_S).ceil() * DAY_S)
+    }
+
+    pub(super) fn axis(&self) -> Axis {
+        let step = self.step();
+        // Labels stand at round times of day.
+        let phase = self.origin.map_or(0.0, |origin| float(origin.get()) / 1e9 % step);
+        let first = ((self.range.start + phase) / step).ceil() * step - phase;
+        let labels = (0..10).map(|index| first + f64::from(index) * step).filter(|at| *at <= self.range.end);
+        Axis { range: self.range.clone(), labels: labels.collect() }
+    }
+
+    /// The date and time of a place on the axis, to the nearest second.
+    fn moment(&self, at: f64) -> Option<String> {
+        let offset = std::time::Duration::try_from_secs_f64(at + 0.5).unwrap_or_default();
+        let offset = u64::try_from(offset.as_nanos()).unwrap_or(u64::MAX);
+        Some(readable(Timestamp::new(self.origin?.get().saturating_add(offset))))
+    }
+
+    pub(super) fn label(&self, at: f64) -> String {
+        let Some(moment) = self.moment(at) else { return format!("{at}") };
+        // The moment has the form `2026-12-26 14:03:20`.
+        let shown = match self.step() {
+            ..60.0 => 11..19,
+            ..10_000.0 => 11..16,
+            _ => 5..16,
+        };
+        moment[shown].to_owned()
+    }
+
+    pub(super) fn title(&self) -> String {
+        match self.moment(self.range.start).zip(self.moment(self.range.end)) {
+            Some((start, end)) => format!("time of day (UTC), from {start} to {end}"),
+            None => "time in seconds".to_owned(),
+        }
+    }
 }
 
 /// Gives percentiles their heights.
@@ -112,7 +166,7 @@ fn log(value: u64) -> f64 {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "for a picture")]
-pub(super) fn float(value: u64) -> f64 {
+pub(crate) fn float(value: u64) -> f64 {
     value as f64
 }
 

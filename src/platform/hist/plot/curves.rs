@@ -1,6 +1,5 @@
 //! The curves of a plot, their colours, and the legend that names them.
 
-use hdrhistogram::Histogram;
 use ordain_types::Timestamp;
 use plotters::prelude::*;
 
@@ -9,6 +8,7 @@ use super::text;
 use crate::losses::Losses;
 use crate::percentiles::{NAMES, Percentiles, grouped};
 use crate::series::{Log, Series};
+use crate::total::Total;
 
 /// A palette that colour-blind people can distinguish (Okabe and Ito).
 pub(super) const COLOURS: [RGBColor; 7] = [
@@ -80,7 +80,7 @@ pub(super) struct Entry<'a> {
     name: &'a str,
     colour: RGBColor,
     curves: usize,
-    answered: Histogram<u64>,
+    answered: Total,
     losses: Losses,
 }
 
@@ -89,11 +89,11 @@ pub(super) fn legend<'a>(curves: &'a [Curve<'_>]) -> Vec<Entry<'a>> {
     for Curve { name, colour, series, .. } in curves {
         let index = entries.iter().position(|entry| entry.name == name).unwrap_or(entries.len());
         if index == entries.len() {
-            entries.push(Entry { name, colour: *colour, curves: 0, answered: crate::sum(), losses: Losses::NONE });
+            entries.push(Entry { name, colour: *colour, curves: 0, answered: Total::default(), losses: Losses::NONE });
         }
         let entry = &mut entries[index];
         entry.curves += 1;
-        entry.answered.add(&series.total).expect("a histogram that resizes takes any value");
+        entry.answered.add(&series.total.histogram());
         entry.losses = entry.losses.plus(series.losses());
     }
     entries
@@ -118,7 +118,7 @@ impl Entry<'_> {
             return format!("{} of {} requests lost: {}", grouped(lost), grouped(requests), self.losses);
         }
         let mut summary = format!("{} requests", grouped(requests));
-        let percentiles = NAMES.into_iter().zip(Percentiles::of(&self.answered, 0).all());
+        let percentiles = NAMES.into_iter().zip(Percentiles::of(&self.answered.histogram(), 0).all());
         for (name, value) in percentiles.filter(|(name, _)| ["p50", "p99", "max"].contains(name)) {
             if value.ns().is_some() {
                 summary += &format!(", {name} {value}");

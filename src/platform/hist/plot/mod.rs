@@ -10,6 +10,7 @@
 //! | `curves` | colours and the legend |
 //! | `panels`, `axes` | the charts |
 //! | [`capacity`] | another picture: latency against rate |
+//! | `parts` | the charts of what servers have measured |
 //! | `marks` | events |
 //! | `canvas`, `text` | sizes, and text that fits them |
 //!
@@ -21,6 +22,7 @@ pub mod capacity;
 mod curves;
 mod marks;
 mod panels;
+mod parts;
 mod subjects;
 mod text;
 
@@ -29,13 +31,15 @@ use std::ops::Range;
 use ordain_types::{Span, Timestamp};
 use plotters::prelude::*;
 
-use self::axes::seconds;
+pub(crate) use self::axes::float;
+use self::axes::{TimeAxis, seconds};
 use self::canvas::{FONT, LEFT, LINE, WIDTH, height};
 pub use self::canvas::{PlotError, plain};
 use self::curves::Curve;
 use self::marks::Mark;
 pub use self::subjects::{Servers, Subjects};
 use super::series::{Log, Point};
+use super::time::is_dated;
 
 /// A marker in every plot, which identifies files that may be overwritten.
 pub const MARK: &str = "<desc>Made by ordain</desc>";
@@ -44,6 +48,8 @@ pub const MARK: &str = "<desc>Made by ordain</desc>";
 const PANEL: u32 = 340;
 const LOSS_PANEL: u32 = 170;
 const HICCUP_PANEL: u32 = 220;
+/// The longest time between two files of a server's log.
+const ROTATION_GAP: Span = Span::secs(10);
 
 /// Draws logs, each with its name, as one SVG.
 ///
@@ -66,6 +72,10 @@ pub fn svg_of_part(
     let mut marks = marks::of(logs, zeros);
     let time = time_shown(&curves, &marks, is_stretch);
     marks.retain(|mark| (time.start..=time.end).contains(&mark.seconds));
+    let columns = parts::columns(logs, zeros, &time);
+    let origin = curves.first().map(|first| first.zero);
+    let origin = origin.filter(|zero| is_dated(*zero) && curves.iter().all(|curve| curve.zero == *zero));
+    let time = TimeAxis { range: time, origin };
     let mut footnotes = marks::list(&marks);
     footnotes.extend(panels::note_on_stalls(&curves));
     footnotes.extend(panels::note_on_p99(&curves));
@@ -77,7 +87,15 @@ pub fn svg_of_part(
     let time_height = PANEL + marks::height_above(&marks);
     let loss_height = if has_losses { LOSS_PANEL } else { 0 };
     let hiccup_height = if hiccups.is_empty() { 0 } else { HICCUP_PANEL };
-    let whole_height = legend_height + PANEL + time_height + hiccup_height + loss_height + height(footnotes.len()) + 16;
+    let servers_height = if columns.is_empty() { 0 } else { PANEL + HICCUP_PANEL };
+    let whole_height = legend_height
+        + PANEL
+        + time_height
+        + servers_height
+        + hiccup_height
+        + loss_height
+        + height(footnotes.len())
+        + 16;
     let mut picture = String::new();
     {
         let root = SVGBackend::with_string(&mut picture, (WIDTH.cast_unsigned(), whole_height)).into_drawing_area();
@@ -85,11 +103,17 @@ pub fn svg_of_part(
         let (legend_area, rest) = root.split_vertically(legend_height);
         let (distribution_area, rest) = rest.split_vertically(PANEL);
         let (time_area, rest) = rest.split_vertically(time_height);
+        let (servers_area, rest) = rest.split_vertically(servers_height);
         let (hiccup_area, rest) = rest.split_vertically(hiccup_height);
         let (loss_area, footnote_area) = rest.split_vertically(loss_height);
         curves::draw_legend(&legend_area, &legend)?;
         panels::draw_distribution(&distribution_area, &curves)?;
         panels::draw_over_time(&time_area, &curves, &marks, &time)?;
+        if !columns.is_empty() {
+            let (parts_area, pauses_area) = servers_area.split_vertically(PANEL);
+            parts::draw_parts(&parts_area, &columns, &time)?;
+            parts::draw_pauses(&pauses_area, &columns, &time)?;
+        }
         if !hiccups.is_empty() {
             panels::draw_hiccups(&hiccup_area, &hiccups, &time)?;
         }
@@ -97,7 +121,7 @@ pub fn svg_of_part(
             panels::draw_losses(&loss_area, &curves, &time)?;
         }
         for (y, footnote) in (12..).step_by(LINE as usize).zip(&footnotes) {
-            footnote_area.draw(&Text::new(text::head(footnote, WIDTH - LEFT - 6), (LEFT, y), FONT))?;
+            footnote_area.draw(&Text::new(text::head(&plain(footnote), WIDTH - LEFT - 6), (LEFT, y), FONT))?;
         }
         root.present()?;
     }
@@ -111,7 +135,13 @@ fn marked(picture: &str) -> String {
 
 /// The time origin of each log: the earliest start among the logs that overlap.
 pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
-    let mut all: Vec<(usize, Range<Timestamp>)> = logs.map(time_covered).enumerate().collect();
+    let reach = |log: &Log| {
+        // The next file of a server's log begins where this one ends, and must count as overlapping it.
+        let slack = if log.is_of_server() { ROTATION_GAP } else { Span::default() };
+        let Range { start, end } = time_covered(log);
+        start..Timestamp::new(end.get().saturating_add(slack.get()))
+    };
+    let mut all: Vec<(usize, Range<Timestamp>)> = logs.map(reach).enumerate().collect();
     all.sort_by_key(|(_, time)| time.start);
     let mut zeros = vec![Timestamp::default(); all.len()];
     let mut zero = Timestamp::default();
@@ -130,13 +160,13 @@ pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
 /// The time from a log's start to the end of its last row. A log without rows ends where it starts.
 fn time_covered(log: &Log) -> Range<Timestamp> {
     let event_times = || log.events.iter().map(|(at, _)| *at);
-    let first_row = log.points().map(|point| point.at).min();
+    let first_row = log.points().map(|point| point.at).chain(log.activities.iter().map(|it| it.at)).min();
     let Some(first) = first_row.or_else(|| event_times().next()) else {
         return Timestamp::default()..Timestamp::default();
     };
     // A server's start comes just before its first row.
     let start = event_times().filter(|at| first.since(*at) <= Span::secs(2)).fold(first, Ord::min);
-    let end = log.points().map(Point::end).max().unwrap_or(start);
+    let end = log.points().map(Point::end).chain(log.activities.iter().map(|it| it.end())).max().unwrap_or(start);
     start..end
 }
 
@@ -162,7 +192,7 @@ mod tests {
 
     /// Ten seconds from `start_s` on, each with latencies from 100 us to 10 ms.
     fn log_from(start_s: u64) -> Log {
-        let mut series = Series { tag: None, total: crate::sum(), points: Vec::new() };
+        let mut series = Series::default();
         for second in 0..10 {
             let mut recorded = histogram();
             for value in 1..=100 {
@@ -172,7 +202,7 @@ mod tests {
             series.add(Span::secs(second), at, Span::secs(1), &recorded);
         }
         let events = vec![(Timestamp::new((start_s + 5) * 1_000_000_000), "epoch 2: <suspected>".to_owned())];
-        Log { series: vec![series], events, is_cut: false }
+        Log { series: vec![series], events, ..Log::default() }
     }
 
     #[test]

@@ -6,16 +6,14 @@ use std::ops::Range;
 
 use ordain_types::Span;
 use ordain_types::duration::readable;
-use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
-use super::axes::{Axis, Scale, digits, float, nines_axis, seconds, share};
+use super::axes::{Axis, Scale, TimeAxis, digits, float, nines_axis, seconds, share};
 use super::canvas::{Area, FONT, LEFT, PlotError, RED, RIGHT};
 use super::curves::Curve;
 use super::marks::{self, Mark};
 use crate::percentiles::{Percentile, Percentiles, requests_needed};
 use crate::series::Point;
-use crate::time::is_dated;
 
 /// Maximum number of points in a line. More would be narrower than a pixel.
 const POINTS_MAX: usize = 800;
@@ -69,26 +67,12 @@ pub(super) fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result
 fn distribution(curve: &Curve<'_>, end: f64) -> Vec<(f64, Percentile)> {
     let end = digits(curve.series.requests()).min(end);
     let lost = curve.series.losses().total();
+    let answered = curve.series.total.histogram();
     let point = |step: u32| {
         let nines = end * f64::from(step) / 400.0;
-        (nines, Percentile::at_share(&curve.series.total, lost, 1.0 - 10_f64.powf(-nines)))
+        (nines, Percentile::at_share(&answered, lost, 1.0 - 10_f64.powf(-nines)))
     };
     (0..=400).map(point).collect()
-}
-
-/// The title of the time axis. It names the time of day if all curves share their origin.
-fn time_title(curves: &[Curve<'_>]) -> String {
-    match curves.first().filter(|first| is_dated(first.zero) && curves.iter().all(|curve| curve.zero == first.zero)) {
-        Some(first) => {
-            let second = first.zero.get() / 1_000_000_000;
-            format!("seconds since {:02}:{:02}:{:02} UTC", second / 3_600 % 24, second / 60 % 60, second % 60)
-        }
-        None => "time in seconds".to_owned(),
-    }
-}
-
-fn time_label(at: &f64) -> String {
-    format!("{}", (at * 1e3).round() / 1e3)
 }
 
 /// Which percentile a line over time shows.
@@ -115,7 +99,7 @@ pub(super) fn draw_over_time(
     area: &Area<'_>,
     curves: &[Curve<'_>],
     marks: &[Mark],
-    time: &Range<f64>,
+    time: &TimeAxis,
 ) -> Result<(), PlotError> {
     // Among several curves, medians would double the lines.
     let (title, lines): (_, &[TimeLine]) = match curves {
@@ -125,18 +109,17 @@ pub(super) fn draw_over_time(
     let rows = curves.iter().flat_map(|curve| curve.series.without_stub());
     let shown = rows.flat_map(|point| lines.iter().map(move |line| line.value_at(point)));
     let scale = Scale::of(&shown.collect::<Vec<_>>());
-    let mut chart = panel(area, title, marks::height_above(marks))?.build_cartesian_2d(time.clone(), scale.axis())?;
+    let mut chart = panel(area, title, marks::height_above(marks))?.build_cartesian_2d(time.axis(), scale.axis())?;
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
-        .x_labels(10)
-        .x_desc(time_title(curves))
-        .x_label_formatter(&time_label)
+        .x_desc(time.title())
+        .x_label_formatter(&|at| time.label(*at))
         .y_label_formatter(&|height| scale.label(*height))
         .label_style(FONT)
         .axis_desc_style(FONT)
         .draw()?;
-    chart.draw_series(band(&scale, time))?;
+    chart.draw_series(band(&scale, &time.range))?;
 
     // Stalls are shaded over the whole height.
     let heights = chart.y_range();
@@ -160,7 +143,7 @@ pub(super) fn draw_over_time(
 }
 
 /// A chart of durations over time.
-type TimeChart<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<RangedCoordf64, Axis>>;
+type TimeChart<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<Axis, Axis>>;
 
 fn draw_line(chart: &mut TimeChart<'_, '_>, scale: &Scale, curve: &Curve<'_>, line: TimeLine) -> Result<(), PlotError> {
     // Where nothing was recorded there is a gap, not a line.
@@ -177,18 +160,17 @@ fn draw_line(chart: &mut TimeChart<'_, '_>, scale: &Scale, curve: &Curve<'_>, li
 }
 
 /// Draws how long the hosts of the loads paused. A peak that the latency shares is the host's, and not the cluster's.
-pub(super) fn draw_hiccups(area: &Area<'_>, hiccups: &[Curve<'_>], time: &Range<f64>) -> Result<(), PlotError> {
+pub(super) fn draw_hiccups(area: &Area<'_>, hiccups: &[Curve<'_>], time: &TimeAxis) -> Result<(), PlotError> {
     let rows = hiccups.iter().flat_map(|curve| curve.series.without_stub());
     let scale = Scale::of(&rows.map(|point| TimeLine::MAX.value_at(point)).collect::<Vec<_>>());
     let longest = hiccups.iter().map(|curve| curve.series.total.max()).max().unwrap_or(0);
     let title =
         format!("Pauses on the load generator's host: longest in each interval (maximum {})", readable(longest));
-    let mut chart = panel(area, &title, 0)?.build_cartesian_2d(time.clone(), scale.axis())?;
+    let mut chart = panel(area, &title, 0)?.build_cartesian_2d(time.axis(), scale.axis())?;
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
-        .x_labels(10)
-        .x_label_formatter(&time_label)
+        .x_label_formatter(&|at| time.label(*at))
         .y_label_formatter(&|height| scale.label(*height))
         .label_style(FONT)
         .draw()?;
@@ -250,22 +232,21 @@ fn plot_points(curve: &Curve<'_>, height: impl Fn(&Point) -> Option<f64>) -> Vec
     drawn
 }
 
-pub(super) fn draw_losses(area: &Area<'_>, curves: &[Curve<'_>], time: &Range<f64>) -> Result<(), PlotError> {
+pub(super) fn draw_losses(area: &Area<'_>, curves: &[Curve<'_>], time: &TimeAxis) -> Result<(), PlotError> {
     let bars: Vec<_> = curves.iter().map(loss_bars).collect();
     let top = bars.iter().flatten().map(|(_, per_s)| *per_s).fold(2.0, f64::max) * 1.1;
     let title = "Lost requests per second, at the time they were refused or timed out";
-    let mut chart = panel(area, title, 0)?.build_cartesian_2d(time.clone(), 0.0..top)?;
+    let mut chart = panel(area, title, 0)?.build_cartesian_2d(time.axis(), 0.0..top)?;
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
-        .x_labels(10)
         .y_labels(3)
-        .x_label_formatter(&time_label)
+        .x_label_formatter(&|at| time.label(*at))
         .y_label_formatter(&|per_s| format!("{per_s:.0}"))
         .label_style(FONT)
         .draw()?;
     // A single loss among many, or in a long run, must still be visible.
-    let width_min = (time.end - time.start) / 400.0;
+    let width_min = (time.range.end - time.range.start) / 400.0;
     let height_min = top / 25.0;
     for (curve, bars) in curves.iter().zip(bars) {
         let colour = if curves.len() == 1 { RED } else { curve.colour };

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use ordain_types::Timestamp;
 
 use crate::HICCUPS;
+use crate::activity::{ORDER, TOTAL};
 use crate::losses::UNFINISHED_NOTE;
 use crate::merge::merged_log;
 use crate::read::ReadError;
 use crate::select::Source;
 use crate::series::Log;
 
-/// The stage that is drawn by default. Every server that was asked anything has it.
-const MAIN_STAGE: &str = "order";
+/// Every server that was asked anything has this stage, whatever its release.
+const MAIN_STAGE: &str = ORDER;
 
 /// How the logs of a cluster's servers are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,17 +40,24 @@ pub struct Subjects {
     pub notes: Vec<String>,
 }
 
+fn has_tag(source: &Source, tag: &str) -> bool {
+    source.log.series.iter().any(|series| series.tag.as_deref() == Some(tag))
+}
+
 impl Subjects {
     /// Of the chosen parts of `sources`, whose times count from `zeros`.
     pub fn of(sources: Vec<Source>, zeros: &[Timestamp], servers: Servers) -> Result<Self, ReadError> {
         let mut subjects = Self::default();
         let mut clusters: BTreeMap<Timestamp, Vec<Source>> = BTreeMap::new();
         let mut hides_stages = false;
+        // Only a sample of the requests has a total, but it includes their wait for a paused server.
+        let is_current = |source: &Source| has_tag(source, TOTAL) || !has_tag(source, MAIN_STAGE);
+        let stage = if sources.iter().all(is_current) { TOTAL } else { MAIN_STAGE };
         for (mut source, zero) in sources.into_iter().zip(zeros) {
-            let is_of_server = source.log.series.iter().any(|series| series.tag.as_deref() == Some(MAIN_STAGE));
+            let is_of_server = source.log.is_of_server();
             if is_of_server && !source.has_chosen_tags() {
                 // Rows without a tag, and hiccups, are those of a load that was merged with the server's.
-                source.choose_tags(vec![None, Some(HICCUPS.to_owned()), Some(MAIN_STAGE.to_owned())]);
+                source.choose_tags(vec![None, Some(HICCUPS.to_owned()), Some(stage.to_owned())]);
                 hides_stages = true;
             }
             for remark in &source.about.remarks {
@@ -62,9 +70,7 @@ impl Subjects {
             }
         }
         if hides_stages {
-            subjects
-                .notes
-                .push(format!("Only the server-side `{MAIN_STAGE}` stage is drawn; choose other stages with --tag."));
+            subjects.notes.push(format!("The servers' curves show the tag `{stage}`; choose other tags with --tag."));
         }
         if clusters.values().any(|cluster| cluster.len() > 1) {
             subjects

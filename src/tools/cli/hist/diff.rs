@@ -98,10 +98,10 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             "nothing to compare: no series of latencies (tag) has at least {needed} values in every log"
         )));
     }
-    let names = before.iter().chain(after).map(|path| path.display().to_string());
+    let names = before.iter().chain(after).map(|path| out::one_line(path.display()));
     let mut remarks = Vec::from_iter(on_units);
     for (name, about) in names.clone().zip(&abouts) {
-        remarks.extend(about.remarks.iter().map(|remark| format!("{name}: {}", remark.text())));
+        remarks.extend(about.remarks.iter().map(|remark| format!("{name}: {}", out::one_line(remark.text()))));
     }
     if args.json {
         out::before_verdict(out::line(comparison.json(remarks)))?;
@@ -465,7 +465,7 @@ fn median(runs: &[f64]) -> Percentile {
 }
 
 fn name(tag: Option<&str>, point: &str) -> String {
-    tag.map_or(point.to_owned(), |tag| format!("{tag} {point}"))
+    tag.map_or(point.to_owned(), |tag| format!("{} {point}", out::one_line(tag)))
 }
 
 /// The change of the median run, such as `+3.5 %`; `None` if the median of a side is lost.

@@ -1,11 +1,14 @@
 //! `ordain hist`: tools for interval logs, which `ordain load --hist` and servers write in the HdrHistogram format.
 //!
-//! **Files**: `show`, `diff`, `lost` for what both say of losses, and `part`, which reads the logs; `merge` and `plot`
-//! are here. **Not here**: the format and the algorithms ([`ordain_hist`]).
+//! **Files**: `show` with `explain`, `diff`, `lost` for what both say of losses, and `part` with `rotated`, which read
+//! the logs; `merge` and `plot` are here.
+//! **Not here**: the format and the algorithms ([`ordain_hist`]).
 
 mod diff;
+mod explain;
 mod lost;
 mod part;
+mod rotated;
 mod show;
 
 use std::path::{Path, PathBuf};
@@ -24,7 +27,7 @@ use crate::out;
 
 const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog
-  ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
+  ordain hist show --from 14:02 --to 14:03 d/state-*/server-?.hlog
   ordain hist merge a.hlog b.hlog -o both.hlog
   ordain hist plot before.hlog after.hlog -o runs.svg
   ordain hist diff --before a1.hlog a2.hlog a3.hlog a4.hlog a5.hlog --after b1.hlog b2.hlog b3.hlog b4.hlog b5.hlog
@@ -37,13 +40,13 @@ a unit, so use --unit if the values are not nanoseconds.
 The log of a load test records the test's rate and workload. It also notes events such as declined calls or a server \
 that did not answer. The tag `host_hiccups` measures pauses of the load generator's host, not requests.
 
-A server's log has one tag for each stage of a request:
-  - `ring` is the time spent queued for the ordering thread.
-  - `majority` is the wait until a majority of the servers have the request. Slow links or disks increase it.
-  - `promise` is the additional wait until no server can insert anything ahead of the request. One slow server \
-increases it.
-  - `order` covers `majority` and `promise`, plus the time spent behind earlier requests.
-  - `answer` is the time spent queued for the thread that sends the answer.
+A server's log has these tags:
+  - `total` is a sample of the requests, each from its arrival in the kernel until its answer is sent.
+  - `server_queues`, `network_between_servers`, `disk_sync` and `slowest_peer` are the parts of `total`, as in the \
+breakdown of a load test.
+  - `network_to_server` is the round trip to clients.
+  - `order` covers all requests, each from its timestamp until it is ordered.
+  - `host_pauses` measures pauses of the server's host, not requests.
 
 A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. An \
 unanswered request is logged when its --timeout expires, not when it was sent. Requests that are still waiting at the \
@@ -63,7 +66,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show the percentiles and the lost requests of each log
+    /// Show the percentiles of each log, and explain a slow period from the servers' logs
     Show(show::Args),
     /// Compare runs before and after a change, and fail if the later runs lost requests or are significantly slower
     Diff(diff::Args),
@@ -93,17 +96,18 @@ struct Merge {
 #[command(after_help = "Examples:
   ordain hist plot before.hlog after.hlog -o runs.svg
   ordain hist plot run.hlog d/state-*/server-?.hlog -o run.svg
-  ordain hist plot --separate --tag promise d/state-*/server-?.hlog -o servers.svg
+  ordain hist plot --separate --tag disk_sync d/state-*/server-?.hlog -o servers.svg
 
 Each load test is drawn as one curve. Server logs that cover the same period are merged into one curve. That curve \
-shows the `order` stage, unless you choose other stages with --tag.
+shows the tag `total`, unless you choose other tags with --tag. Two more panels show the parts of that time, and the \
+pauses of the servers' hosts. Rotated logs are found automatically.
 
 Markers show when servers started, went silent or came back. A server can go silent because of a crash, a stall or a \
 network fault. Lost requests appear in a red band above the latencies, and periods without any answer are grey. A \
 separate panel shows pauses of the load generator's host.
 
-Logs that overlap in time share a time axis. A log that overlaps no other log starts at 0. In --from and --to, a \
-relative time such as 10s refers to the plot's time axis.")]
+Logs that overlap in time share an axis with the time of day. If some logs do not overlap, the axis shows seconds, \
+and each of them starts at 0. In --from and --to, a relative time such as 10s counts from the start of that axis.")]
 struct Plot {
     /// The histogram logs (.hlog files) to read
     #[arg(value_name = "FILE", required = true)]
@@ -166,7 +170,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
 fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     let output = args.output.as_deref().map(|path| Output::plan("-o", path, Kind::Picture)).transpose()?;
     let foreign = args.output.as_deref().and_then(foreign_ending);
-    let (sources, zeros) = args.part.choose(&args.files, shared_zeros)?;
+    let (sources, zeros) = args.part.choose(&args.part.with_rotated(&args.files), shared_zeros)?;
     let servers = if args.separate { Servers::Separate } else { Servers::Merged };
     let on_units = args.part.note_on_units(&sources);
     tell(on_units.as_deref());

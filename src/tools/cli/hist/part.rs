@@ -12,6 +12,7 @@ use ordain_hist::series::Log;
 use ordain_hist::time::{Time, is_dated};
 use ordain_types::{Span, Timestamp};
 
+use super::rotated;
 use crate::error::Error;
 use crate::flags::span;
 use crate::out;
@@ -46,7 +47,10 @@ impl Part {
         let selection = Selection { from: self.from, to: self.to, tags: self.tag.clone() };
         selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
         for (source, zero) in sources.iter().zip(&zeros) {
-            if !source.log.series.is_empty() && !source.has_chosen() {
+            // A period lies in only one or two of the files of a server's log.
+            let is_beside_chosen =
+                sources.iter().any(|other| other.has_chosen() && rotated::are_of_one_log(&source.path, &other.path));
+            if !source.log.series.is_empty() && !source.has_chosen() && !is_beside_chosen {
                 let contents = source.contents(*zero);
                 let untagged = source.log.series.iter().filter(|series| series.tag.is_none()).count();
                 let is_mixed = untagged > 0 && untagged < source.log.series.len();
@@ -55,6 +59,14 @@ impl Part {
             }
         }
         Ok((sources, zeros))
+    }
+
+    /// These logs, and the older files of those that are servers'. Offsets count from the start of a given file, so
+    /// with those, no other is added.
+    pub(super) fn with_rotated(&self, given: &[PathBuf]) -> Vec<PathBuf> {
+        let has_offset = [self.from, self.to].iter().any(|time| matches!(time, Some(Time::After(_))));
+        let older = if has_offset { Vec::new() } else { rotated::beside(given) };
+        [given, &older].concat()
     }
 
     /// A note if a unit had to be assumed, or if `--unit` applies to no log. It belongs beside the numbers.
@@ -68,7 +80,7 @@ impl Part {
                 };
                 Some(format!(
                     "{}{more}: no unit is stated, so nanoseconds are assumed; for microseconds, use --unit us",
-                    first.path.display()
+                    out::one_line(first.path.display())
                 ))
             }
             (None, Some(unit)) if unit != Unit::Nanoseconds => {
@@ -160,7 +172,7 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     }
     if source.log.is_cut {
         note("the last row is truncated, and was skipped");
-    } else if source.log.series.is_empty() {
+    } else if source.log.series.is_empty() && source.log.activities.is_empty() {
         note("the log has no rows");
     }
     Ok(source)

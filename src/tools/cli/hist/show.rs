@@ -5,13 +5,16 @@ use std::process::ExitCode;
 
 use ordain_hist::HICCUPS;
 use ordain_hist::about::{About, Load};
+use ordain_hist::activity::HOST_PAUSES;
 use ordain_hist::losses::Losses;
 use ordain_hist::percentiles::{self, NAMES, Percentiles, grouped};
 use ordain_hist::series::{Log, Point, Series};
+use ordain_hist::time::{is_dated, readable, rfc3339};
 use ordain_types::Timestamp;
 use ordain_workload::load::report::{Latency, micros, seconds};
 use serde::Serialize;
 
+use super::explain::Report;
 use super::lost;
 use super::part::{Part, chosen, own_zeros, tell};
 use crate::error::{Error, Status};
@@ -23,7 +26,12 @@ const EXAMPLES: &str = "Examples:
   ordain hist show run.hlog
   ordain hist show --rows run.hlog
   ordain hist show --from 10s --to 20s run.hlog
-  ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
+  ordain hist show d/state-*/server-?.hlog
+  ordain hist show --from 14:02 --to 14:03 d/state-*/server-?.hlog
+
+Given the servers' logs and a period, this command compares the period with the 15 minutes before and after it, and \
+names the cause of any slowness: a server, a link or a client. Without a period, it lists the periods that stand out. \
+It finds rotated logs automatically, unless you give a relative time. All times of day are UTC.
 
 In --from and --to, a relative time such as 10s counts from the start of each log. Use --rows to see these times.
 
@@ -52,10 +60,12 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut summaries = Vec::new();
-    let (sources, zeros) = args.part.choose(&args.files, own_zeros)?;
+    let files = args.part.with_rotated(&args.files);
+    let (sources, zeros) = args.part.choose(&files, own_zeros)?;
+    let report = Report::of(&sources);
     let on_units = args.part.note_on_units(&sources);
     let runs: Vec<Run> = sources.iter().filter_map(|source| Run::of(&source.path, &source.about)).collect();
-    for ((path, log), zero) in args.files.iter().zip(chosen(sources)?).zip(zeros) {
+    for ((path, log), zero) in files.iter().zip(chosen(sources)?).zip(zeros) {
         summaries.extend(Summary::of(&path.display().to_string(), &log, args.rows.then_some(zero)));
     }
     // The hiccups come last, so that a script finds the requests of its second file in the second place.
@@ -63,12 +73,14 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if args.json {
         tell(on_units.as_deref());
         out::line(
-            serde_json::to_string(&Json { schema: 1, logs: summaries, runs }).expect("a summary has string keys only"),
+            serde_json::to_string(&Json { schema: 1, logs: summaries, runs, report })
+                .expect("a summary has string keys only"),
         )?;
     } else {
         let mut text = table(&summaries);
         text.extend(runs.iter().map(Run::text));
         text.extend(on_units.map(|note| note + "\n"));
+        text.extend(report.map(|report| report.text(&args.files)));
         out::text(text)?;
     }
     Ok(Status::Done.into())
@@ -80,6 +92,8 @@ struct Json {
     logs: Vec<Summary>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     runs: Vec<Run>,
+    #[serde(flatten)]
+    report: Option<Report>,
 }
 
 /// What a load's log says about its run.
@@ -102,7 +116,10 @@ impl Run {
 
     fn text(&self) -> String {
         let loads = self.loads.iter().map(|load| format!("load settings: {load}"));
-        loads.chain(self.remarks.iter().cloned()).map(|line| format!("{}: {line}\n", self.file)).collect()
+        loads
+            .chain(self.remarks.iter().cloned())
+            .map(|line| out::one_line(format_args!("{}: {line}", self.file)) + "\n")
+            .collect()
     }
 }
 
@@ -126,6 +143,9 @@ struct Row {
     start_s: f64,
     /// Since the beginning of the log, as `--from` counts.
     offset_s: f64,
+    /// By the wall clock, if the log has that.
+    #[serde(serialize_with = "as_rfc3339")]
+    time: Option<Timestamp>,
     seconds: f64,
     #[serde(flatten)]
     requests: Requests,
@@ -143,6 +163,10 @@ struct Requests {
     offered_latency_us: Percentiles,
 }
 
+fn as_rfc3339<S: serde::Serializer>(time: &Option<Timestamp>, serializer: S) -> Result<S::Ok, S::Error> {
+    time.map(rfc3339).serialize(serializer)
+}
+
 fn as_counts<S: serde::Serializer>(losses: &Losses, serializer: S) -> Result<S::Ok, S::Error> {
     lost::Counts::from(*losses).serialize(serializer)
 }
@@ -158,16 +182,17 @@ impl Summary {
     }
 
     fn of_one(file: &str, series: &Series, rows_from: Option<Timestamp>) -> Self {
+        let total = series.total.histogram();
         Self {
             file: file.to_owned(),
             tag: series.tag.clone(),
             intervals: series.points.len() as u64,
             seconds: seconds(series.length()),
             // Nanoseconds become microseconds with two decimals.
-            mean_us: (series.total.mean() / 10.0).round() / 100.0,
+            mean_us: (total.mean() / 10.0).round() / 100.0,
             requests: Requests {
                 count: series.total.len(),
-                latency_us: Latency::of(&series.total),
+                latency_us: Latency::of(&total),
                 losses: series.losses(),
                 offered_latency_us: series.percentiles(),
             },
@@ -182,6 +207,7 @@ impl Row {
         Self {
             start_s: seconds(point.start),
             offset_s: seconds(point.at.since(zero)),
+            time: is_dated(point.at).then_some(point.at),
             seconds: seconds(point.length),
             requests: Requests {
                 count: point.count,
@@ -217,14 +243,15 @@ fn table(summaries: &[Summary]) -> String {
     let mut shown = Vec::new();
     for summary in summaries {
         let name = summary.tag.as_ref().map_or(summary.file.clone(), |tag| format!("{} {tag}", summary.file));
-        add_row(&mut table, has_losses, &summary.requests, summary.seconds, name);
+        add_row(&mut table, has_losses, &summary.requests, summary.seconds, out::one_line(name));
         shown.push(summary.requests.offered_latency_us);
         for row in &summary.rows {
             let waiting = match row.requests.losses.waiting {
                 0 => String::new(),
                 count => format!(", {} still waiting", grouped(count)),
             };
-            let name = format!("  from {:.3} s{waiting}", row.offset_s);
+            let time = row.time.map(|time| format!("{} UTC, ", readable(time))).unwrap_or_default();
+            let name = format!("  {time}from {:.3} s{waiting}", row.offset_s);
             add_row(&mut table, has_losses, &row.requests, row.seconds, name);
             shown.push(row.requests.offered_latency_us);
         }
@@ -234,9 +261,12 @@ fn table(summaries: &[Summary]) -> String {
     if summaries.iter().any(Summary::is_hiccups) {
         notes.push(format!("{HICCUPS}: this row measures pauses of the load generator's host, not requests"));
     }
+    if summaries.iter().any(|summary| summary.tag.as_deref() == Some(HOST_PAUSES)) {
+        notes.push(format!("{HOST_PAUSES}: this row measures pauses of the server's host, not requests"));
+    }
     notes.extend(lost::notes(summaries.iter().map(|summary| (summary.file.clone(), summary.requests.losses))));
     for note in notes {
-        text += &format!("{note}\n");
+        text += &format!("{}\n", out::one_line(note));
     }
     text
 }
@@ -249,7 +279,7 @@ mod tests {
 
     #[test]
     fn rows_of_a_log_add_up() {
-        let mut series = Series { tag: None, total: ordain_hist::sum(), points: Vec::new() };
+        let mut series = Series::default();
         for (second, value) in [(0, 1_000_000), (1, 3_000_000)] {
             let mut recorded = ordain_hist::histogram();
             recorded.record_n(value, 50).unwrap();
@@ -262,7 +292,7 @@ mod tests {
         let latency = summaries[0].requests.latency_us;
         assert!((990.0..1_010.0).contains(&latency.p50) && (2_990.0..3_010.0).contains(&latency.p90), "{latency:?}");
         assert_eq!(table(&summaries).lines().take_while(|line| !line.starts_with("a dash")).count(), 4);
-        let empty = Series { tag: None, total: ordain_hist::sum(), points: Vec::new() };
+        let empty = Series::default();
         assert!(table(&[Summary::of_one("x", &empty, None)]).contains("-        -  x\n"));
     }
 }

@@ -125,13 +125,18 @@ fn write_stdout(text: &str) -> Result<(), Broken> {
 /// A file's name, or a line that has one, for a text of several lines. There, a line break in the name must
 /// not begin a line.
 pub(super) fn name(path: impl AsRef<Path>) -> String {
-    plain(&path.as_ref().to_string_lossy(), &[]).into_owned()
+    one_line(path.as_ref().display())
 }
 
 /// Text as it is written in HTML, on one line.
 pub(super) fn escaped(text: &str) -> String {
     let line = ordain_hist::plot::plain(text);
     line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+/// Text from a file or its name, for use within one line of [`text`]: it can begin no line or column of its own.
+pub(super) fn one_line(text: impl fmt::Display) -> String {
+    plain(&text.to_string(), &[]).into_owned()
 }
 
 /// A word of a command, as a shell takes it.

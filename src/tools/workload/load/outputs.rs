@@ -231,7 +231,7 @@ impl Files {
         let Some(kept) = kept else { return };
         let index = kept.series.iter().position(|series| series.tag.as_deref() == tag).unwrap_or(kept.series.len());
         if index == kept.series.len() {
-            kept.series.push(Series { tag: tag.map(str::to_owned), total: sum(), points: Vec::new() });
+            kept.series.push(Series { tag: tag.map(str::to_owned), ..Series::default() });
         }
         let series = &mut kept.series[index];
         series.add_with_losses(start, Timestamp::new(wall.get() + start.get()), length, recorded, losses);
@@ -252,7 +252,7 @@ fn join_short_row(series: &mut Series, last_row: &mut Histogram<u64>, recorded: 
     }
     last_row.add(recorded).expect("a histogram that resizes takes any value");
     if let Some([before, last]) = to_join {
-        let mut both = Series { tag: None, total: sum(), points: Vec::new() };
+        let mut both = Series::default();
         let length = Span::new(before.length.get() + last.length.get());
         both.add_with_losses(before.start, before.at, length, last_row, before.losses.then(last.losses));
         series.points.splice(series.points.len() - 2.., both.points);

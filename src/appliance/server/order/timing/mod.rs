@@ -1,7 +1,7 @@
-//! Follows the requests that clients have marked as TIMED, and tells each client where its request has waited.
+//! Follows the requests that a client or ingress has marked as timed, and finds where each of them has waited.
 //!
 //! For each such request, this notes when each server was first known to hold it, to have synced it, and to have
-//! promised past it. `split` turns those times into the waits of a TIMING.
+//! promised past it. `split` turns those times into the waits of a TIMING. `pauses` measures the host's pauses.
 //!
 //! **Why the kernel's times.** A peer's progress is dated by the arrival of its datagram. So the time for which that
 //! lay unread counts against this server, and not against the peer.
@@ -19,6 +19,7 @@ use ordain_wire::timing::Timing;
 
 use self::split::{Obstacle, Progress, Timeline};
 
+pub(super) mod pauses;
 mod split;
 
 const TIMED_MAX: usize = 512;
@@ -149,6 +150,13 @@ impl Timings {
         if let Some(obstacle) = self.obstacle(replica) {
             self.last_obstacle = Some((now.heard, obstacle));
         }
+    }
+
+    /// Ends a request that will get no answer.
+    #[cold]
+    pub(super) fn forget(&mut self, key: RequestKey) {
+        // One without a timestamp is being submitted, and `on_submitted` ends it.
+        self.followed.retain(|request| request.key != key || request.ts.is_none());
     }
 
     /// Ends a request that is answered at `now`, and returns its TIMING if it was followed.
