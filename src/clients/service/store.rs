@@ -154,30 +154,6 @@ pub trait Store {
     fn why_no_rerun(&mut self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
-
-    /// A store that can commit without waiting for its disk returns itself, which makes a lone call faster. It must
-    /// give the same answer each time.
-    fn lazy_commits(&mut self) -> Option<&mut dyn LazyCommits> {
-        None
-    }
-}
-
-/// The commits of a [`Store`] that a crash may lose. The replica uses them only while the servers' journals could give
-/// it the same calls again.
-///
-/// Opening such a store must make all that it contains durable, and so must [`Store::commit`].
-pub trait LazyCommits {
-    /// Like [`Store::commit`], except that a crash may undo this commit together with all later ones.
-    ///
-    /// # Errors
-    /// As [`Store::commit`].
-    fn commit_without_sync(&mut self, commit: &Commit<'_>) -> Result<(), StoreError>;
-
-    /// Makes all commits durable. It is called only between batches.
-    ///
-    /// # Errors
-    /// If the store has failed.
-    fn sync(&mut self) -> Result<(), StoreError>;
 }
 
 /// What a replica stores of a call's id, to know it when it comes again.

@@ -187,10 +187,6 @@ pub enum Fix {
     AbandonOnDecidedVerdicts,
     /// A replica's second cursor keeps the decisions that it or a peer may need.
     KeepVotes,
-    /// A replica's cursors do not pass a commit that is not synced.
-    SyncBeforeCursors,
-    /// It syncs every commit unless the servers have journals.
-    SyncWithoutJournals,
     /// A replica stores the last decision on which its commits rest.
     StoreVotePosition,
     /// It reads all messages after that decision again, since a restore may have replaced them.

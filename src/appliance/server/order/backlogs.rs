@@ -18,7 +18,6 @@ use ordain_wire::command::{Change, Declined};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
 use ordain_wire::data::cursor::CursorId;
 
-use super::journal::survives_power_cut;
 use super::{Now, Waiter, wide};
 use crate::messages::{QuerySlot, Trust};
 use crate::order::Out;
@@ -201,7 +200,7 @@ impl WaitingReads {
                 (pending.is_of_subscriber || message.cursor.is_some())
                     && replica.ledger().backlog(message.subject()).is_none()
             }
-            Action::Change(_) | Action::EnableVotes | Action::CheckDurability => false,
+            Action::Change(_) | Action::EnableVotes => false,
             _ => true,
         }
     }
@@ -328,7 +327,7 @@ impl WaitingReads {
             Action::Change(change) if rights.is_replicas_change(principal, cursor, change, replica.ledger()) => None,
             // Acknowledging 0 changes nothing: that is how a subscription asks what is in force.
             Action::Change(Change::Ack { seq }) if seq.get() > 0 => unless_held(Right::Act),
-            Action::Show | Action::CheckDurability | Action::Change(Change::Ack { .. }) => {
+            Action::Show | Action::Change(Change::Ack { .. }) => {
                 (!rights.may_see(principal, participant)).then_some(Right::Read)
             }
             _ => unless_held(Right::Admin),
@@ -358,7 +357,6 @@ impl WaitingReads {
         match pending.message.action {
             // Vote sequences are part of the baseline, so they are enabled already.
             Action::List | Action::Show | Action::EnableVotes => Ok(()),
-            Action::CheckDurability if survives_power_cut(&replica.journal_status(now.local), out) => Ok(()),
             // From an address that is not validated, it may be the replay of an old change.
             Action::Change(_) if client.trust != Trust::Proved => Err(Declined::Forbidden),
             Action::Change(change) => Self::begin_change(replica, out, archive, now, pending, change),

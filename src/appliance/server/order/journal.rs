@@ -4,7 +4,6 @@
 //! **Not here**: appending (`outbox`), reading it (`startup::recovery`), the clean stop (`journal_watch`).
 use ordain_journal::thread::Link;
 use ordain_journal::{Mark, Progress};
-use ordain_protocol::journal::Status;
 use ordain_protocol::replica::Replica;
 use ordain_protocol::replica::recovery::Recovered;
 use ordain_types::{LocalTime, Span};
@@ -100,11 +99,6 @@ impl JournalProgress {
     }
 }
 
-pub(super) fn survives_power_cut(status: &Status, out: &Out) -> bool {
-    // If this journal is in memory, the peers' journals probably are too, which this server cannot see.
-    status.survives_power_cut && out.metrics.journal_in_memory.get() == 0
-}
-
 pub(super) fn publish(replica: &Replica<Waiter>, now: LocalTime, out: &Out) {
     let status = replica.journal_status(now);
     let metrics = &out.metrics;
@@ -115,7 +109,8 @@ pub(super) fn publish(replica: &Replica<Waiter>, now: LocalTime, out: &Out) {
     metrics.journal_checkpointing.set(status.is_checkpointing.into());
     metrics.journal_durable.set(status.durable.bits().into());
     metrics.journal_no_vote.set(status.no_vote.bits().into());
-    metrics.survives_power_cut.set(survives_power_cut(&status, out).into());
+    // If this journal is in memory, the peers' journals probably are too, which this server cannot see.
+    metrics.survives_power_cut.set((status.survives_power_cut && metrics.journal_in_memory.get() == 0).into());
     if let Some(cut) = replica.ledger().ancestry().parent() {
         metrics.parent.set(cut.parent.get());
         metrics.parent_cut.set(cut.order.get());

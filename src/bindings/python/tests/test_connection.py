@@ -279,3 +279,12 @@ def test_a_lost_connection_is_not_blamed_on_the_function(cluster, connect, caplo
         assert "function" not in str(stopped.value) and "function" not in caplog.text
         with replica(cluster, connect(), run_sql):
             assert client.call(*request) == b"1"
+
+
+def test_a_connection_whose_commits_are_not_synced_gets_a_warning(batch, connect, caplog):
+    batch(("SELECT 1", "1"))
+    assert "synchronous_commit" not in caplog.text
+    db = connect()
+    db.execute("SET synchronous_commit = off")
+    batch(("SELECT 1", "1"), db=db)
+    assert "`synchronous_commit = off`, so a crash of the database can lose calls" in caplog.text

@@ -76,14 +76,6 @@ impl Registry {
         self.add_cursor(cursor, CursorOptions::default()).map(Joined::Yes)
     }
 
-    /// Whether the order would survive a power cut, as far as the server that answers can tell.
-    pub(crate) fn is_durable(&mut self, replica: CursorId) -> Result<bool, RegistryError> {
-        match self.ask(replica, Action::CheckDurability) {
-            Err(RegistryError::Query(QueryError::Version { version: TOO_OLD, .. })) => Ok(false),
-            reply => Ok(reply?.head.declined.is_none()),
-        }
-    }
-
     /// Waits until votes are in force. From then on, no member admits a vote from a key without the right.
     fn enable_votes(&mut self, replica: CursorId) -> Result<(), RegistryError> {
         let until = clock::monotonic().plus(self.reader.timeout);

@@ -26,12 +26,10 @@ pub(super) struct Cursors {
     registry: Registry,
     own: CursorId,
     service: NodeId,
-    /// These four are from the last listing.
+    /// These three are from the last listing.
     pub(super) peers: Vec<Peer>,
     /// The votes that this replica keeps fill half their backlog.
     pub(super) are_votes_piling_up: bool,
-    /// A majority of the servers has journals on disks.
-    pub(super) is_order_durable: bool,
     is_reported: bool,
     list_at: LocalTime,
     /// How many messages of the vote sequence the replica had finished with when it last listed.
@@ -64,7 +62,6 @@ impl Cursors {
             service: settings.options.service,
             peers: Vec::new(),
             are_votes_piling_up: false,
-            is_order_durable: false,
             is_reported: false,
             list_at: clock::monotonic().plus(LIST_EVERY),
             listed_for: 0,
@@ -104,7 +101,6 @@ impl Cursors {
     /// Lists the cursors again. Returns false if the servers do not answer now.
     pub(super) fn refresh(&mut self) -> Result<bool, ServeError> {
         let listed = or_later(self.list())?;
-        self.is_order_durable = listed.is_some() && or_later(self.registry.is_durable(self.own))? == Some(true);
         self.list_at = clock::monotonic().plus(LIST_EVERY);
         Ok(listed.is_some())
     }

@@ -292,7 +292,7 @@ impl Running {
     /// Moves both cursors, and keeps the report of a stop up to date.
     fn acknowledge(&mut self, calls: &mut Subscription, step: Step, now: LocalTime) -> Result<(), ServeError> {
         let bookmark = self.replica.bookmark();
-        calls.acknowledge(Position::new(self.instance, self.replica.finished().calls).into())?;
+        calls.acknowledge(Position::new(self.instance, bookmark.position().seq).into())?;
         if self.replica.is_ramping_up() && matches!(step, Step::Committed(_)) {
             // The next call may be one that kills the process. A few restarts then leave the cursor right before it,
             // which shows it to the operator.
@@ -308,7 +308,6 @@ impl Running {
         if !self.replica.is_batch_open() && calls.server().is_some() {
             let VotePosition { read, compared, .. } = self.replica.position();
             self.cursors.refresh_if_due(read.get(), now)?;
-            self.replica.set_order_durable(self.cursors.is_order_durable);
             // A reported stop is over once the replica has compared a further call, or has none left.
             let is_done = !self.replica.is_busy() && calls.is_at_end() && compared == bookmark.landmark.order;
             self.cursors.update_report(compared > self.started_at.landmark.order || is_done, now)?;

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::os::fd::{AsFd as _, BorrowedFd};
 
-use ordain_service::{Finished, ServiceReplica};
+use ordain_service::ServiceReplica;
 use ordain_types::{Instance, LocalTime, ParticipantSeq, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::history::Landmark;
@@ -127,7 +127,7 @@ impl Voter {
 
     /// R-KEEP-VOTES: frees the messages that neither this replica needs, nor a peer that has yet to add a vote cursor.
     pub(super) fn acknowledge(&mut self, replica: &ServiceReplica, cursors: &Cursors) -> Result<(), ServeError> {
-        let Finished { calls, messages: read } = replica.finished();
+        let read = replica.position().read;
         mutate!(KeepVotes => let read = self.subscription.position().seq);
         if read > self.newest_read {
             if self.resume_points.len() == RESUME_POINTS_MAX {
@@ -135,7 +135,7 @@ impl Voter {
                 self.resume_points = self.resume_points.iter().copied().step_by(2).collect();
             }
             self.newest_read = read;
-            self.resume_points.push_back(ResumePoint { calls: calls.get(), read });
+            self.resume_points.push_back(ResumePoint { calls: replica.bookmark().position().seq.get(), read });
         }
         // Such a peer may never read the decisions, so they are kept for it only while there is room.
         let has_room = self.sender.last_fate != Some(Fate::NoRoom) && !cursors.are_votes_piling_up;

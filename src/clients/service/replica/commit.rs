@@ -133,20 +133,14 @@ impl ServiceReplica {
             if let (Some(Identity::New(id)), None) = (&self.calls[index].identity, record.original()) {
                 ids.push(*id);
             }
-            let call = self.calls[index].transaction();
-            self.syncs.count_transaction(call.data);
-            records.push((call.ts, record));
+            records.push((self.calls[index].transaction().ts, record));
         }
         let bookmark = self.calls[count - 1].transaction().bookmark();
         let expire_before = self.next_expiry(records[count - 1].0);
         let votes = compared.position.to_string();
         // If the commit fails, the store is left amid its batch.
         self.batch.is_store_open = true;
-        self.commit_store(
-            &Commit { bookmark, records: &records, expire_before, ids: &ids, votes: &votes },
-            now,
-            store,
-        )?;
+        store.commit(&Commit { bookmark, records: &records, expire_before, ids: &ids, votes: &votes })?;
         self.batch.is_store_open = false;
 
         self.bookmark = bookmark;

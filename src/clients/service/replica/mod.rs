@@ -11,7 +11,6 @@
 //! | `batch`, `pace` | the calls that have run without a commit; how many of them there should be |
 //! | `running` | runs a call, and undoes those that rest on a wrong assumption |
 //! | `commit` | compares the checksum, and commits |
-//! | `syncs` | lets a commit skip its wait for the disk |
 //! | `voting` | the messages that the replica sends and reads |
 //! | `doubt` | waits for the peers before an exception fails a call |
 //! | `shards` | what is known of the shards that are awaited, and why a call waits |
@@ -23,7 +22,6 @@ mod doubt;
 mod pace;
 mod running;
 mod shards;
-mod syncs;
 mod voting;
 
 use std::collections::VecDeque;
@@ -40,8 +38,6 @@ pub use self::doubt::Peer;
 use self::pace::Pace;
 pub use self::shards::Presence;
 use self::shards::Shards;
-pub use self::syncs::Finished;
-use self::syncs::Syncs;
 use self::voting::Voting;
 pub use self::voting::decision_in;
 use crate::position::VotePosition;
@@ -100,7 +96,6 @@ pub struct ServiceReplica {
     voting: Voting,
     doubts: Doubts,
     shards: Shards,
-    syncs: Syncs,
     /// Something has arrived that may contradict the batch.
     must_check: bool,
     /// The position at which undecided calls were rolled back. They run again only when the ledger moves on.
@@ -127,7 +122,6 @@ impl ServiceReplica {
             voting: Voting::new(process),
             doubts: Doubts::default(),
             shards: Shards::default(),
-            syncs: Syncs::default(),
             must_check: false,
             parked_at: None,
             unanswered: VecDeque::new(),
@@ -211,7 +205,7 @@ impl ServiceReplica {
     /// Whether anything is unfinished, so that a step may be due although nothing has arrived.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.calls.len() > 0 || !self.voting.is_idle() || self.syncs.is_pending()
+        self.calls.len() > 0 || !self.voting.is_idle()
     }
 
     /// Whether the store is amid a batch, and so cannot be read.
@@ -258,13 +252,7 @@ impl ServiceReplica {
         if self.batch.end == 0 {
             self.compare_committed(program.store())?;
             // The first call gets a step of its own. Charged with the store's fixed cost, it would shrink the batches.
-            if self.begin_batch(now, program.store())? {
-                return Ok(Step::Worked);
-            }
-            if self.syncs.is_due(now) {
-                self.sync(program.store())?;
-            }
-            return Ok(Step::Waiting);
+            return Ok(if self.begin_batch(now, program.store())? { Step::Worked } else { Step::Waiting });
         }
         self.extend_to_decision();
         if self.can_run_next() {
@@ -307,7 +295,7 @@ impl ServiceReplica {
     fn hold(&mut self, now: LocalTime, store: &mut dyn Store) -> Result<Step, Stop> {
         let decided_count = self.decided_count();
         let cost = self.batch.cost_from(decided_count);
-        let limit = if decided_count > 0 || self.batch.is_store_wanted || self.syncs.is_pending() {
+        let limit = if decided_count > 0 || self.batch.is_store_wanted {
             cost.max(HOLD_MIN)
         } else {
             Span::new(cost.get().saturating_mul(IDLE_HOLD_FACTOR)).max(IDLE_HOLD_MIN)
@@ -321,11 +309,11 @@ impl ServiceReplica {
         Ok(Step::Worked)
     }
 
-    /// Rolls back all that is not committed, and makes the rest durable. A later step runs those calls again.
+    /// Rolls back all that is not committed. A later step runs those calls again.
     pub fn abort_batch(&mut self, store: &mut dyn Store) -> Result<(), StoreError> {
         self.batch.roll_back(0, store)?;
         self.batch = OpenBatch::default();
         self.voting.on_corrected();
-        self.sync(store)
+        Ok(())
     }
 }

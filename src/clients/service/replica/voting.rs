@@ -209,7 +209,6 @@ impl ServiceReplica {
 
     /// Takes the next transaction of the vote sequence. Earlier ones may be missing, if they are past retention.
     pub fn on_message(&mut self, transaction: &Transaction<'_>, now: LocalTime) -> Result<(), Stop> {
-        self.syncs.count_transaction(transaction.data);
         // Replicas of an earlier release could write into each other's sequences.
         let Some(message) = Message::parse(transaction.data).filter(|_| transaction.parts().len() == 1) else {
             return Ok(());

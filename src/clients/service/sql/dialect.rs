@@ -126,11 +126,6 @@ pub(super) trait Dialect {
         Ok(())
     }
 
-    /// The statement that lets the open transaction commit without a sync, if a crash could then only undo it.
-    fn skip_sync(&self) -> Option<Statement> {
-        None
-    }
-
     /// Runs `writes`, and makes the transaction durable. It may begin the next one, which then holds nothing.
     fn commit(&mut self, host: &mut dyn Host, writes: &[Statement]) -> Sql<()> {
         self.end_calls(host)?;

@@ -7,13 +7,13 @@ use ordain_types::{OrderNo, Timestamp};
 
 use super::dialect::{Checked, Dialect, Run, Undo, Unknown, misuse, rolled_back};
 use super::faults::{Exception, OpenError};
-use super::host::{Host, OnFailure, Sql, Statement, columns, parse};
+use super::host::{Host, OnFailure, Sql, columns, parse};
 use super::postgres::Postgres;
 use super::sqlite::{Sqlite, has_run_out_of_ids};
 use super::tables::{Expiry, OPEN, Tables};
 use crate::call::Call;
 use crate::record::Record;
-use crate::store::{BatchLost, Commit, Failure, Kept, LazyCommits, Store, StoreError, StoredId};
+use crate::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};
 
 /// The state of the connection's transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -248,29 +248,6 @@ impl<'h> SqlStore<'h> {
         Err(BatchLost.into())
     }
 
-    /// Commits the batch, with `last` as its last statement.
-    fn commit_with(&mut self, commit: &Commit<'_>, last: Option<Statement>) -> Result<(), StoreError> {
-        self.begin()?;
-        if let Some(time) = commit.expire_before {
-            self.expiry = Expiry::Before(time);
-        }
-        // One commit deletes only so many results, so this may continue what an earlier one has begun.
-        if let Expiry::Before(time) = self.expiry {
-            self.expiry = self.tables.expire(self.host, time)?;
-        }
-        let mut writes = self.tables.move_keys();
-        writes.extend(self.tables.writes(commit));
-        writes.extend(last);
-        self.dialect.commit(self.host, &writes)?;
-        self.tables.note_written(commit);
-        if commit.records.last().is_some_and(|(_, record)| self.must_commit_after(record.order())) {
-            self.commit_after = None;
-        }
-        self.kept.clear();
-        self.state = State::Empty;
-        Ok(())
-    }
-
     /// Rolls back the whole transaction.
     fn abandon(&mut self) -> Result<(), StoreError> {
         self.kept.clear();
@@ -360,11 +337,24 @@ impl Store for SqlStore<'_> {
     }
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
-        self.commit_with(commit, None)
-    }
-
-    fn lazy_commits(&mut self) -> Option<&mut dyn LazyCommits> {
-        self.dialect.skip_sync().is_some().then_some(self)
+        self.begin()?;
+        if let Some(time) = commit.expire_before {
+            self.expiry = Expiry::Before(time);
+        }
+        // One commit deletes only so many results, so this may continue what an earlier one has begun.
+        if let Expiry::Before(time) = self.expiry {
+            self.expiry = self.tables.expire(self.host, time)?;
+        }
+        let mut writes = self.tables.move_keys();
+        writes.extend(self.tables.writes(commit));
+        self.dialect.commit(self.host, &writes)?;
+        self.tables.note_written(commit);
+        if commit.records.last().is_some_and(|(_, record)| self.must_commit_after(record.order())) {
+            self.commit_after = None;
+        }
+        self.kept.clear();
+        self.state = State::Empty;
+        Ok(())
     }
 
     fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
@@ -386,19 +376,5 @@ impl Store for SqlStore<'_> {
         // The queries may also return other ids, which another process has added.
         found.retain(|id| keys.contains(&id.key));
         Ok(found)
-    }
-}
-
-impl LazyCommits for SqlStore<'_> {
-    fn commit_without_sync(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
-        self.commit_with(commit, self.dialect.skip_sync())
-    }
-
-    fn sync(&mut self) -> Result<(), StoreError> {
-        self.note_reading()?;
-        // A database syncs its log only for a transaction that has written something.
-        self.dialect.commit(self.host, &[self.tables.touch()])?;
-        self.state = State::Empty;
-        Ok(())
     }
 }

@@ -65,7 +65,8 @@ impl Tables {
         let mut tables =
             Self { participant, insert: layout.insert, bookmark: String::new(), votes: String::new(), keys: None };
         // This waits for the last transaction of a killed process. Its commit also syncs what that process has not.
-        host.run(&tables.touch().text)?;
+        let lock = format!("UPDATE ordain_progress SET bookmark = bookmark WHERE participant = {participant}");
+        host.run(&lock)?;
         if let Some(bookmark) = tables.read_bookmark(host)? {
             tables.bookmark = bookmark;
         } else {
@@ -109,12 +110,6 @@ impl Tables {
             text: format!("UPDATE ordain_progress SET bookmark = ? WHERE participant = {participant} AND bookmark = ?"),
             values: vec![Value::Text(format!("{OPEN}{bookmark}")), Value::Text(bookmark.clone())],
         }
-    }
-
-    /// Writes the bookmark without changing it.
-    pub(super) fn touch(&self) -> Statement {
-        let text = format!("UPDATE ordain_progress SET bookmark = bookmark WHERE participant = {}", self.participant);
-        Statement { text, values: Vec::new() }
     }
 
     /// Writes a result and deletes it. No call has order number 0.

@@ -25,8 +25,6 @@ pub enum Action {
     Change(Change),
     /// Puts votes in force for a replica of the participant.
     EnableVotes,
-    /// The participant's state. It is declined unless the order would survive a power cut.
-    CheckDurability,
 }
 
 /// BACKLOG: shows or changes a participant's registration.
@@ -110,7 +108,6 @@ impl Backlog {
         let (action, value, seen, start_and_rule) = match self.action {
             Action::Show => (SHOW, 0, 0, [None; 2]),
             Action::EnableVotes => (ENABLE_VOTES, 0, 0, [None; 2]),
-            Action::CheckDurability => (CHECK_DURABILITY, 0, 0, [None; 2]),
             Action::List => (LIST, 0, 0, [None; 2]),
             Action::Change(Change::Add { quota, seen }) => (ADD, quota, seen, [None; 2]),
             Action::Change(Change::Remove { seen }) => (REMOVE, 0, seen, [None; 2]),
@@ -155,13 +152,10 @@ impl Backlog {
                 Action::Change(Change::AddCursor { quota, seen, after, drop_after })
             }
             (ENABLE_VOTES, 0, 0, [0, 0]) if is_long => Action::EnableVotes,
-            (CHECK_DURABILITY, 0, 0, [0, 0]) if is_long => Action::CheckDurability,
-            (ENABLE_VOTES | CHECK_DURABILITY, ..) if is_long => {
-                return Err(r.not_zero("the unused fields of this action"));
-            }
+            (ENABLE_VOTES, ..) if is_long => return Err(r.not_zero("the unused fields of this action")),
             (SHOW..=ACK, ..) => return Err(r.not_zero("the unused fields of this action")),
             (other, ..) => {
-                let highest = if is_long { CHECK_DURABILITY } else { ACK };
+                let highest = if is_long { ENABLE_VOTES } else { ACK };
                 return Err(r.out_of_range("action", other, SHOW.into(), highest.into()));
             }
         };
@@ -178,7 +172,6 @@ const REMOVE: u8 = 4;
 const ACK: u8 = 5;
 const ADD_CURSOR: u8 = 6;
 const ENABLE_VOTES: u8 = 7;
-const CHECK_DURABILITY: u8 = 8;
 
 /// Flags of a BACKLOGS.
 const MORE: u8 = 1;

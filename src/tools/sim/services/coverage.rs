@@ -31,8 +31,6 @@ pub(super) enum Tried {
     WholeRollback,
     KeptLast,
     LostBatch,
-    LazyCommit,
-    LostCommit,
     Crash,
     CrashAmidBatch,
     Copy,
@@ -70,7 +68,7 @@ pub(super) enum Tried {
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 64] = [
+const ROWS: [(Tried, &str, u64); 62] = [
     (Tried::Answer, "answers", 5_400),
     (Tried::LaterResult, "results_of_later_shards", 750),
     (Tried::LongResult, "long_results", 150),
@@ -99,8 +97,6 @@ const ROWS: [(Tried, &str, u64); 64] = [
     (Tried::WholeRollback, "whole_rollbacks", 2_800),
     (Tried::KeptLast, "batches_ended_by_the_store", 990),
     (Tried::LostBatch, "batches_lost_by_the_store", 840),
-    (Tried::LazyCommit, "commits_without_a_sync", 2_400),
-    (Tried::LostCommit, "crashes_that_lose_commits", 1),
     (Tried::Crash, "crashes", 270),
     (Tried::CrashAmidBatch, "crashes_amid_a_batch", 15),
     (Tried::Copy, "starts_from_a_copy", 100),

@@ -1,11 +1,10 @@
-//! A replica's database, which takes time, may crash at any step, and then loses its open batch. It may
-//! also lose the commits that it has not synced.
+//! A replica's database, which takes time, may crash at any step, and then loses its open batch.
 //!
 //! **Invariant** (I54): it notes every use that the contract of [`Store`] rules out.
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ordain_client::{BatchLost, Bookmark, Commit, Failure, Kept, LazyCommits, Record, Store, StoreError, StoredId};
+use ordain_client::{BatchLost, Bookmark, Commit, Failure, Kept, Record, Store, StoreError, StoredId};
 use ordain_os::poll;
 use ordain_types::{NodeId, OrderNo, Span, Timestamp};
 
@@ -27,16 +26,6 @@ pub(super) struct Tables {
     pub(super) ids: Vec<StoredId>,
     pub(super) bookmark: String,
     pub(super) votes: String,
-    /// The tables as they were last synced, if there were commits since.
-    pub(super) synced: Option<Rc<Self>>,
-}
-
-impl Tables {
-    pub(super) fn lose_unsynced(&mut self) {
-        if let Some(synced) = self.synced.take() {
-            *self = Rc::unwrap_or_clone(synced);
-        }
-    }
 }
 
 /// What survives a crash.
@@ -65,8 +54,6 @@ pub(super) struct ProcessSetup {
     pub(super) may_crash: bool,
     /// The store ends batches early, and loses them.
     pub(super) is_awkward: bool,
-    /// It offers [`LazyCommits`].
-    pub(super) is_lazy: bool,
     pub(super) rollback: Rollback,
 }
 
@@ -85,13 +72,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn open(mut host: ProcessSetup, crashed: Crashed) -> Self {
-        // Either the database has crashed with the last process, or opening it syncs it.
-        if host.disk.borrow().synced.is_some() && host.rng.bool() {
-            host.disk.borrow_mut().lose_unsynced();
-            host.log.borrow_mut().coverage.count(Tried::LostCommit);
-        }
-        host.disk.borrow_mut().synced = None;
+    pub(super) fn open(host: ProcessSetup, crashed: Crashed) -> Self {
         let account = host.disk.borrow().account;
         Self { host, crashed, account, savepoint: None, batch: Vec::new(), is_batch_full: false, is_full: false }
     }
@@ -162,25 +143,6 @@ impl Connection {
         self.truncate_batch(0);
         self.count(Tried::LostBatch);
         Err(Box::new(BatchLost))
-    }
-
-    /// `synced` is what a crash of the database would leave afterwards, unless that is everything.
-    fn commit_with(&mut self, commit: &Commit<'_>, synced: Option<Rc<Tables>>) -> Result<(), StoreError> {
-        self.require(self.savepoint.is_none(), "commits amid a call");
-        let successes = commit.records.iter().filter(|(_, record)| record.result().is_ok()).count();
-        self.require(successes == self.batch.len(), "commits other effects than those of its successes");
-        self.work()?;
-        if !commit.records.is_empty() {
-            self.freeze_commit_if_planned()?;
-        }
-        self.maybe_lose_batch()?;
-        self.write(commit);
-        self.host.disk.borrow_mut().synced = synced;
-        if self.batch.len() > 1 {
-            self.count(Tried::SharedCommit);
-        }
-        self.truncate_batch(0);
-        self.work()
     }
 
     fn write(&self, commit: &Commit<'_>) {
@@ -300,32 +262,23 @@ impl Store for Connection {
     }
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
-        self.commit_with(commit, None)
-    }
-
-    fn lazy_commits(&mut self) -> Option<&mut dyn LazyCommits> {
-        self.host.is_lazy.then_some(self)
+        self.require(self.savepoint.is_none(), "commits amid a call");
+        let successes = commit.records.iter().filter(|(_, record)| record.result().is_ok()).count();
+        self.require(successes == self.batch.len(), "commits other effects than those of its successes");
+        self.work()?;
+        if !commit.records.is_empty() {
+            self.freeze_commit_if_planned()?;
+        }
+        self.maybe_lose_batch()?;
+        self.write(commit);
+        if self.batch.len() > 1 {
+            self.count(Tried::SharedCommit);
+        }
+        self.truncate_batch(0);
+        self.work()
     }
 
     fn why_no_rerun(&mut self) -> Result<Option<String>, StoreError> {
         Ok((self.host.rollback == Rollback::Reluctant).then(|| "a sequence cannot be set back".to_owned()))
-    }
-}
-
-impl LazyCommits for Connection {
-    fn commit_without_sync(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
-        let disk = self.host.disk.borrow();
-        let synced = disk.synced.clone().unwrap_or_else(|| Rc::new(disk.clone()));
-        drop(disk);
-        self.count(Tried::LazyCommit);
-        self.commit_with(commit, Some(synced))
-    }
-
-    fn sync(&mut self) -> Result<(), StoreError> {
-        self.require_no_batch();
-        self.freeze_if_planned(FreezePoint::Sync)?;
-        self.work()?;
-        self.host.disk.borrow_mut().synced = None;
-        Ok(())
     }
 }

@@ -77,8 +77,6 @@ pub(super) enum FreezePoint {
     FunctionAmidBatch,
     /// The store, before it commits calls.
     Commit,
-    /// The store, before it syncs earlier commits.
-    Sync,
 }
 
 #[derive(Default)]

@@ -50,8 +50,6 @@ pub(super) struct ReplicaProcess {
     pub(super) disk: Disk,
     pub(super) health: Health,
     pub(super) trust_through: OrderNo,
-    /// Its database can commit without a sync.
-    pub(super) is_lazy: bool,
     pub(super) is_behind_standby: bool,
     /// Its database has only calls that a replica behind the standby has applied.
     pub(super) has_stayed_behind: bool,
@@ -85,7 +83,6 @@ impl ReplicaProcess {
             disk: Disk::default(),
             health,
             trust_through: OrderNo::default(),
-            is_lazy: plan.has_crashes && index != 1,
             is_behind_standby,
             has_stayed_behind: is_behind_standby,
             function: None,
@@ -231,7 +228,6 @@ impl World {
             rng: self.rng.fork(),
             may_crash: self.plan.has_crashes,
             is_awkward,
-            is_lazy: self.replicas[index].is_lazy,
             rollback: if is_awkward { pick(&mut self.rng, &rollbacks) } else { Rollback::Exact },
         };
         self.replicas[index].started_at = self.cluster.now;

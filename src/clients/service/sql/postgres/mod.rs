@@ -166,7 +166,6 @@ pub(super) struct Postgres {
     survey_query: String,
     hazards_of_calls: BTreeSet<&'static str>,
     own_commits: OwnCommits,
-    may_skip_syncs: bool,
 }
 
 /// The state of the database at the beginning of a batch.
@@ -193,8 +192,6 @@ impl Postgres {
     pub(super) fn open(host: &mut dyn Host, participant: u32) -> Sql<Self> {
         refuse_hidden_bookmark(host, participant)?;
         let session = Session::read(host)?;
-        // With `remote_apply`, the program relies on its standbys showing a call as soon as it is answered.
-        let may_skip_syncs = host.value("SHOW synchronous_commit")?.is_some_and(|mode| mode != "remote_apply");
         Ok(Self {
             streak: Streak::default(),
             remember_modes: String::new(),
@@ -221,7 +218,6 @@ impl Postgres {
             ),
             hazards_of_calls: BTreeSet::new(),
             own_commits: OwnCommits::default(),
-            may_skip_syncs,
         })
     }
 
@@ -500,6 +496,11 @@ impl Dialect for Postgres {
                  results, so give all replicas the same time zone, preferably UTC"
             ));
         }
+        if host.value("SHOW synchronous_commit")?.is_some_and(|mode| mode == "off") {
+            let text = "this connection has `synchronous_commit = off`, so a crash of the database can lose calls that \
+                were answered, and that the servers no longer keep. Turn the setting on for the replica";
+            hazards.push(text.to_owned());
+        }
         hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));
         Ok(hazards)
     }
@@ -699,10 +700,6 @@ impl Dialect for Postgres {
         host.rollback()?;
         self.plans.on_lost_batch();
         self.sequences.rewind_to(host, &self.batch.first_sequences, &mut self.shared_sequences)
-    }
-
-    fn skip_sync(&self) -> Option<Statement> {
-        self.may_skip_syncs.then(|| Statement { text: "SET LOCAL synchronous_commit = off".into(), values: Vec::new() })
     }
 
     fn commit(&mut self, host: &mut dyn Host, writes: &[Statement]) -> Sql<()> {

@@ -7,7 +7,6 @@ mod doubts;
 mod restores;
 mod starts;
 pub(super) mod steps;
-mod syncs;
 mod upgrades;
 
 use ordain_types::{Fix, Mutated, NodeId};
