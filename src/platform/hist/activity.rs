@@ -177,6 +177,10 @@ impl Activity {
         Timestamp::new(self.at.get().saturating_add(self.length().get()))
     }
 
+    pub(super) const fn middle(&self) -> Timestamp {
+        Timestamp::new(self.at.get().midpoint(self.end().get()))
+    }
+
     /// Reads the comment of an interval that begins `at` this time.
     pub(super) fn parse(comment: &str, at: Timestamp) -> Option<Self> {
         let json = comment[comment.find('{')?..].strip_suffix(']')?;

@@ -26,6 +26,7 @@ use super::dialect::{self, Dialect, Evidence, Origin, SecondColumn, Unit};
 pub use super::item::{Item, Row};
 use super::losses::{self, Losses};
 use super::runs::{self, Runs};
+use super::select::Repeats;
 
 /// Maximum line length. Even a five-digit histogram with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;
@@ -129,6 +130,7 @@ pub struct Reader {
     /// The start of the latest row, as the file has it.
     last_start_s: f64,
     filter: Filter,
+    repeats: Repeats,
     skips_rows: bool,
     /// The losses of the row that comes next.
     losses: Option<Losses>,
@@ -180,6 +182,7 @@ impl Reader {
             implied_base_s: None,
             last_start_s: 0.0,
             filter: Filter::default(),
+            repeats: Repeats::default(),
             skips_rows: false,
             losses: None,
             runs: Runs::default(),
@@ -198,6 +201,11 @@ impl Reader {
     pub(super) fn only(self, filter: Filter, base: Option<Timestamp>) -> Self {
         let implied_base_s = base.map(|base| std::time::Duration::from_nanos(base.get()).as_secs_f64());
         Self { implied_base_s, filter, ..self }
+    }
+
+    /// Leaves out what another file has too.
+    pub(super) fn without(self, repeats: Repeats) -> Self {
+        Self { repeats, ..self }
     }
 
     /// Reads the rows as `dialect` says.
@@ -266,7 +274,7 @@ impl Reader {
     /// [`ReadError`].
     pub fn next_item(&mut self) -> Result<Option<Item>, ReadError> {
         while let Some(item) = self.next_unfiltered()? {
-            if self.filter.has(&item) {
+            if self.filter.has(&item) && !self.repeats.has(&item) {
                 return Ok(Some(item));
             }
         }

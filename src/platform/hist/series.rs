@@ -13,6 +13,7 @@ use super::activity::{Activity, HOST_PAUSES, ORDER};
 use super::losses::Losses;
 use super::percentiles::Percentiles;
 use super::read::{Item, ReadError, Reader};
+use super::time::is_dated;
 use super::total::Total;
 
 /// A row without its histogram.
@@ -107,6 +108,11 @@ impl Log {
     /// The rows of all tags.
     pub(super) fn points(&self) -> impl Iterator<Item = &Point> {
         self.series.iter().flat_map(|series| &series.points)
+    }
+
+    /// The activities that have a time of day. Those of a file without a header do not.
+    pub fn dated_activities(&self) -> impl Iterator<Item = &Activity> {
+        self.activities.iter().filter(|activity| is_dated(activity.at))
     }
 
     pub(super) fn add_item(&mut self, item: Item, indices: &mut Indices) {

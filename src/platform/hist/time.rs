@@ -16,6 +16,9 @@ const FORMS: [&str; 7] = ["%F", "%FT%R", "%FT%T%.f", "%F %R", "%F %T%.f", "%R", 
 /// A space also matches none. The last form reads `+01` and `+01:30`.
 const OFFSETS: [&str; 4] = ["", " Z", " %z", " %:::z"];
 
+/// The error for a time of day that does not say which day is meant.
+pub(crate) const SEVERAL_DAYS: &str = "matches several days in these logs; give the date too, such as 2026-12-26T14:03";
+
 /// A time in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Time {
@@ -75,7 +78,7 @@ impl Time {
         let on_same_day = start_midnight + time % DAY;
         let next = if on_same_day >= start { on_same_day } else { on_same_day + DAY };
         if after.is_none() && next + DAY < end {
-            return Err("matches several days in these logs; give the date too, such as 2026-12-26T14:03");
+            return Err(SEVERAL_DAYS);
         }
         if next <= end {
             return Ok(Timestamp::new(next));
@@ -85,6 +88,11 @@ impl Time {
         let nearer = if next - end <= start - previous { next } else { previous };
         Ok(Timestamp::new(nearer))
     }
+}
+
+/// Whether the logs, which cover `dated`, have some of a period and also some of the same hours on the day before.
+pub(crate) fn is_on_two_days(period: &Range<Timestamp>, dated: &Range<Timestamp>) -> bool {
+    period.start < dated.end && period.end.get().saturating_sub(DAY) > dated.start.get()
 }
 
 /// Whether a time is by the wall clock. Without a header, rows count from 0, which would be in 1970.

@@ -53,6 +53,25 @@ fn a_slow_minute_in_a_rotated_log_is_explained_listed_and_drawn() {
 }
 
 #[test]
+fn rotated_logs_are_merged_once_and_those_of_no_use_are_noted() {
+    let whole = String::from_utf8(log(0..1)).unwrap();
+    let headless: String = whole.split_inclusive('\n').skip(5).collect();
+    let folder = Folder::with(&[
+        ("server-1.hlog", &log(3..6)),
+        ("server-1.hlog.1", &log(1..4)),
+        ("server-1.hlog.2", headless.as_bytes()),
+        ("server-1.hlog.3.xz", b"\xfd7zXZ\0\0\x04"),
+        ("server-1.hlog.4.gz", b"\x1f\x8b\x08"),
+    ]);
+    let (status, _, notes) = folder.piped("hist merge server-1.hlog -o all.hlog", b"");
+    assert_eq!(status, 0, "{notes}");
+    for words in ["6,000 latencies from 2 logs", ".2: the file has no header", "`unxz`", "gzip data is damaged"] {
+        assert!(notes.contains(words), "{words}: {notes}");
+    }
+    folder.refused("hist merge server-1.hlog -o server-1.hlog.1", &["one of the logs to be merged"]);
+}
+
+#[test]
 fn a_file_name_stays_text() {
     let name = "a\n$(b)'<c>\u{ffff}.hlog";
     let folder = Folder::with(&[(name, &log(0..6))]);

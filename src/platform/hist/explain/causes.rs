@@ -6,11 +6,16 @@
 //! first, and then left out of those checks. A flood slows everything, so it is found last, and outranks that.
 //! **Not here**: the causes among the clients (`clients`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
+use ordain_types::Timestamp;
+
+use super::downtime::{common, length};
 use super::signals::{OfServer, Signal, Signals};
 use super::words::{self, percent, time};
-use super::{Cause, Finding};
+use super::{Cause, Finding, SLACK};
+use crate::time::readable;
 
 /// Times are microseconds.
 pub(super) const MS: f64 = 1e3;
@@ -29,13 +34,18 @@ const SHARE_OF_WORST: f64 = 0.3;
 
 /// A period, and what it is compared with.
 pub(super) struct Case<'a> {
+    pub(super) time: &'a Range<Timestamp>,
     pub(super) now: &'a Signals,
     pub(super) usual: &'a Signals,
     /// The moments just before the period.
     pub(super) before: &'a Signals,
     pub(super) servers: &'a [u8],
-    /// The servers whose logs were given.
+    /// The servers whose logs say something about the period: they have an interval in it, or broke off before it.
     pub(super) given: BTreeSet<u8>,
+    /// Those whose logs have a gap in the period that ends in their start, with the whole gap.
+    pub(super) down: BTreeMap<u8, Range<Timestamp>>,
+    /// The same for all servers at once.
+    pub(super) outage: Option<Range<Timestamp>>,
     /// Those that were started again in the period.
     pub(super) restarted: BTreeSet<u8>,
 }
@@ -147,14 +157,23 @@ impl Case<'_> {
     }
 
     fn find_outages(&self, found: &mut Found) {
+        if let Some(outage) = &self.outage {
+            found.absent.extend(self.servers);
+            let evidence = format!("no server ran {}", until_restart(outage));
+            found.findings.push(Finding::new(Cause::Down, self.named(self.servers), evidence, OUTAGE).at(self.servers));
+            return;
+        }
         let silence = |signals: &Signals, id: u8| {
             self.servers.iter().map(|observer| signals.get(&Signal::Silence(id, *observer))).fold(0.0, f64::max)
         };
         for &id in self.servers {
             let silent = silence(self.now, id);
-            let has_gap = self.now.of_server(id, OfServer::Unlogged) >= SECOND;
+            let has_gap = self.given.contains(&id) && self.now.of_server(id, OfServer::Unlogged) >= SECOND;
             let was_paused = self.now.of_server(id, OfServer::LongestPause) >= silent / 2.0;
-            let evidence = if self.restarted.contains(&id) {
+            let down = self.down.get(&id);
+            let evidence = if let Some(down) = down {
+                format!("it was down {}", until_restart(down))
+            } else if self.restarted.contains(&id) {
                 "it was down, and was started again".to_owned()
             } else if silent >= SECOND && has_gap && !was_paused {
                 "it was down: its log breaks off, and the others did not hear it".to_owned()
@@ -162,7 +181,8 @@ impl Case<'_> {
                 continue;
             };
             // After a quick restart, what the server came back with may matter more, such as a wrong clock.
-            let is_quick = self.restarted.contains(&id) && silent < 4.0 * SECOND;
+            let is_short = down.is_none_or(|down| length(&common(down, self.time)) < SLACK);
+            let is_quick = self.restarted.contains(&id) && silent < 4.0 * SECOND && is_short;
             let weight = if is_quick { (0.9 * WEIGHT_OF_CLOCK).max(self.slowdown() / 4.0) } else { OUTAGE };
             let weight = self.unless_standing(weight, |signals| silence(signals, id) >= SECOND);
             found.absent.insert(id);
@@ -323,6 +343,10 @@ impl Case<'_> {
         }
         found.findings.extend(findings);
     }
+}
+
+fn until_restart(down: &Range<Timestamp>) -> String {
+    format!("from about {} until a restart at {} UTC", readable(down.start), readable(down.end))
 }
 
 pub(super) const fn plural(count: usize) -> &'static str {

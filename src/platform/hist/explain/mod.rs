@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `signals` | what was measured in a stretch of time, and what is usual |
+//! | `downtime` | when servers were down |
 //! | `causes`, `clients` | what was unusual, and who is responsible |
 //! | [`words`] | numbers as text |
 //!
@@ -12,6 +13,7 @@
 
 mod causes;
 mod clients;
+mod downtime;
 mod signals;
 #[cfg(test)]
 mod tests;
@@ -24,15 +26,19 @@ use ordain_types::{SERVERS_MAX, Span, Timestamp};
 use serde::Serialize;
 
 use self::causes::{Case, MS, NO_WEIGHT};
+use self::downtime::{Downtimes, last_heard, length};
 use self::signals::{OfClient, OfServer, Signal, Signals};
 use crate::activity::{Activity, PARTS};
 use crate::events::{self, Change};
+use crate::plot::float;
 use crate::series::Log;
 
 /// How much time on each side of a period shows what is usual.
 pub const AROUND: Span = Span::secs(15 * 60);
 /// Servers end their intervals at multiples of this.
 const SLOT: Span = Span::secs(5);
+/// Logs of the same time may differ by this much: a server that is killed loses an interval, and so may a copy.
+const SLACK: Span = Span::new(2 * SLOT.get());
 /// The most slots from which the usual values are taken.
 const USUAL_SLOTS_MAX: usize = 400;
 /// A finding explains a slowdown if it weighs this share of it. Queues make a delay several times as long.
@@ -146,6 +152,8 @@ pub struct Client {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
+    /// All servers were down at once, for some or all of the period.
+    Outage,
     /// The mean was clearly higher.
     Slower,
     /// The mean was not, but some requests took far longer.
@@ -181,7 +189,7 @@ pub struct Explanation {
     pub refused_per_s: Compared,
     /// The servers whose logs cover any of the period.
     pub servers: Vec<Server>,
-    /// The servers whose logs were not given.
+    /// The servers whose logs do not cover the period, although they are not known to have been down.
     pub missing_logs: Vec<u8>,
     /// The principals that the logs name in the period, the busiest first.
     pub clients: Vec<Client>,
@@ -194,11 +202,13 @@ pub struct Incident {
     pub time: Range<Timestamp>,
     /// `None` if it was slow for no known reason.
     pub cause: Option<Finding>,
+    /// The servers whose logs lack some of it, as in an [`Explanation`].
+    pub missing_logs: BTreeSet<u8>,
     severity: f64,
 }
 
 /// The activities and events of a cluster.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct History<'a> {
     /// By server, in the order of time.
     logs: BTreeMap<u8, Vec<&'a Activity>>,
@@ -206,6 +216,9 @@ pub struct History<'a> {
     events: Vec<(Timestamp, String)>,
     /// Where each [`SLOT`] begins that has the middle of an interval.
     slots: BTreeSet<Timestamp>,
+    downtimes: BTreeMap<u8, Downtimes>,
+    /// When all servers were down at once.
+    outages: Downtimes,
 }
 
 fn earlier(at: Timestamp, by: Span) -> Timestamp {
@@ -217,16 +230,15 @@ fn later(at: Timestamp, by: Span) -> Timestamp {
 }
 
 impl<'a> History<'a> {
-    /// `None` if no log has an activity, as those of load tests and of earlier releases.
+    /// `None` if no log has an activity with a time of day, as those of load tests and of earlier releases.
     pub fn of(logs: impl Iterator<Item = &'a Log>) -> Option<Self> {
-        let mut history =
-            Self { logs: BTreeMap::new(), servers: Vec::new(), events: Vec::new(), slots: BTreeSet::new() };
+        let mut history = Self::default();
         let mut count = 0;
         for log in logs {
             history.events.extend_from_slice(&log.events);
-            for activity in &log.activities {
+            for activity in log.dated_activities() {
                 history.logs.entry(activity.server).or_default().push(activity);
-                let middle = activity.at.get().midpoint(activity.end().get());
+                let middle = activity.middle().get();
                 history.slots.insert(Timestamp::new(middle - middle % SLOT.get()));
                 count = count.max(activity.servers.min(SERVERS_MAX));
             }
@@ -238,15 +250,20 @@ impl<'a> History<'a> {
         }
         history.servers = (1..=u8::MAX).take(count).collect();
         history.events = events::once(history.events);
+        let of_server = |id: &u8| (*id, Downtimes::of(*id, &history.logs, &history.events));
+        history.downtimes = history.servers.iter().map(of_server).collect();
+        let outages = history.downtimes.values().cloned().reduce(|all, one| all.shared_with(&one));
+        history.outages = outages.unwrap_or_default();
         (!history.logs.is_empty()).then_some(history)
     }
 
-    /// From the beginning of the first interval to the end of the last.
+    /// From the beginning of the first interval to the end of the last, or to a restart after that.
     #[must_use]
     pub fn extent(&self) -> Range<Timestamp> {
         let all = || self.logs.values().flatten();
         let start = all().map(|activity| activity.at).min().unwrap_or_default();
-        start..all().map(|activity| activity.end()).max().unwrap_or(start)
+        let restarts = self.downtimes.values().filter_map(Downtimes::end);
+        start..all().map(|activity| activity.end()).chain(restarts).max().unwrap_or(start)
     }
 
     /// The events of a period, each once.
@@ -279,15 +296,43 @@ impl<'a> History<'a> {
             let started = Change::Started.of(**id);
             self.events(time).any(|(at, text)| *text == started && activities[0].end() <= *at)
         };
+        let is_accounted_for = |id: &u8| now.logged.contains(id) || self.has_broken_off(*id, time.start);
         let case = Case {
+            time,
             now: &now,
             usual,
             before: &before,
             servers: &self.servers,
-            given: self.logs.keys().copied().collect(),
+            given: self.logs.keys().copied().filter(is_accounted_for).collect(),
+            down: self.downtimes.iter().filter_map(|(id, all)| Some((*id, all.during(time)?))).collect(),
+            outage: self.outages.during(time),
             restarted: self.logs.iter().filter(was_restarted).map(|(id, _)| *id).collect(),
         };
         case.explanation()
+    }
+
+    /// Whether the server's last interval before `at` was also the last that the others heard of it. If they went on
+    /// hearing it, the rest of its log was not given.
+    fn has_broken_off(&self, id: u8, at: Timestamp) -> bool {
+        let own = &self.logs[&id];
+        own[..own.partition_point(|activity| activity.at <= at)].last().is_some_and(|last| {
+            let after_lost_interval = later(last.end(), SLACK);
+            last_heard(id, &self.logs, &(after_lost_interval..later(after_lost_interval, SLACK))).is_none()
+        })
+    }
+
+    /// Each slot, and each time without slots in which a server was down, in their order.
+    fn stretches(&self) -> Vec<Range<Timestamp>> {
+        let next_starts = self.slots.iter().copied().skip(1).chain([self.extent().end]);
+        let mut stretches = Vec::new();
+        for (start, next) in self.slots.iter().zip(next_starts) {
+            let hole = later(*start, SLOT)..next;
+            stretches.push(*start..hole.start);
+            if !hole.is_empty() && self.downtimes.values().any(|all| all.during(&hole).is_some()) {
+                stretches.push(hole);
+            }
+        }
+        stretches
     }
 
     /// The `most` worst incidents of all the time, in the order of time, and how many there are.
@@ -298,22 +343,25 @@ impl<'a> History<'a> {
         // Five seconds have few samples, so only a clear difference counts.
         let notable = (2.0 * usual.get(&Signal::Latency)).max(2.0 * MS);
         let mut incidents: Vec<Incident> = Vec::new();
-        for start in slots {
-            let time = start..later(start, SLOT);
-            let Explanation { verdict, cause, total_us, .. } = self.explain_beside(&time, &usual);
+        for time in self.stretches() {
+            let Explanation { verdict, cause, total_us, missing_logs, .. } = self.explain_beside(&time, &usual);
             let slowdown = total_us.period.zip(total_us.usual).map_or(0.0, |(period, usual)| period - usual);
             let is_slow = verdict == Verdict::Slower && slowdown >= notable;
-            let severity = cause.as_ref().map_or(slowdown, |finding| finding.weight.max(slowdown));
+            let weight = cause.as_ref().map_or(slowdown, |finding| finding.weight.max(slowdown));
+            let severity = weight * float(length(&time).get());
             if !is_slow && !cause.as_ref().is_some_and(|finding| finding.weight >= notable) {
                 continue;
             }
             let key = |cause: &Option<Finding>| cause.as_ref().map(|it| (it.cause, it.culprit.clone()));
             match incidents.last_mut() {
-                Some(last) if start.since(last.time.end) <= SLOT && key(&last.cause) == key(&cause) => {
+                Some(last) if time.start.since(last.time.end) <= SLOT && key(&last.cause) == key(&cause) => {
                     last.time.end = time.end;
                     last.severity += severity;
+                    last.missing_logs.extend(missing_logs);
                 }
-                _ => incidents.push(Incident { time, cause, severity }),
+                _ => {
+                    incidents.push(Incident { time, cause, missing_logs: missing_logs.into_iter().collect(), severity })
+                }
             }
         }
         let count = incidents.len();
@@ -326,7 +374,9 @@ impl<'a> History<'a> {
 
 impl Case<'_> {
     fn verdict(&self) -> Verdict {
-        if !self.now.has(&Signal::Latency) {
+        if self.outage.is_some() {
+            Verdict::Outage
+        } else if !self.now.has(&Signal::Latency) {
             Verdict::NoRequests
         } else if !self.usual.has(&Signal::Latency) {
             Verdict::NothingToCompare
@@ -352,6 +402,7 @@ impl Case<'_> {
     fn explanation(&self) -> Explanation {
         let verdict = self.verdict();
         let mut also = self.findings();
+        let missing_logs = self.missing_logs(&also);
         let unexplained = if verdict == Verdict::Slower { self.slowdown() } else { 0.0 };
         let explains = |first: &Finding| first.weight > NO_WEIGHT && first.weight >= EXPLAINS * unexplained;
         let cause = if also.first().is_some_and(explains) { Some(also.remove(0)) } else { None };
@@ -372,9 +423,21 @@ impl Case<'_> {
             requests_per_s: self.pair_of(|signals| signals.get(&Signal::Requests)),
             refused_per_s: self.pair_of(refused),
             servers: self.now.logged.iter().map(|id| self.server(*id)).collect(),
-            missing_logs: self.servers.iter().copied().filter(|id| !self.given.contains(id)).collect(),
+            missing_logs,
             clients: self.clients(),
         }
+    }
+
+    fn missing_logs(&self, findings: &[Finding]) -> Vec<u8> {
+        let unlogged = |id: &u8| self.now.of_server(*id, OfServer::Unlogged);
+        // A period may reach beyond all logs, so the one that has most of it is the measure.
+        let allowed = self.now.logged.iter().map(unlogged).fold(f64::INFINITY, f64::min) + float(SLACK.get()) / 1e3;
+        let is_covered = |id: &u8| self.now.logged.contains(id) && unlogged(id) <= allowed;
+        let was_down = |id: &u8| {
+            let is_blamed = findings.iter().any(|it| it.cause == Cause::Down && it.servers.contains(id));
+            self.down.contains_key(id) || (is_blamed && self.given.contains(id))
+        };
+        self.servers.iter().copied().filter(|id| !is_covered(id) && !was_down(id)).collect()
     }
 
     fn server(&self, id: u8) -> Server {

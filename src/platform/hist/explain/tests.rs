@@ -182,6 +182,81 @@ fn an_old_outage_does_not_hide_a_new_fault() {
     assert_eq!(explanation.also[0].cause, Cause::Down);
 }
 
+/// Removes these seconds from a server's log.
+fn cut(log: &mut Log, server: u8, seconds: Range<u64>) {
+    log.activities.retain(|it| it.server != server || !(at(seconds.start)..at(seconds.end)).contains(&it.at));
+}
+
+fn restart(log: &mut Log, server: u8, down: Range<u64>) {
+    log.events.push((at(down.end), Change::Started.of(server)));
+    cut(log, server, down);
+}
+
+#[test]
+fn an_outage_of_all_servers_is_one_finding_and_needs_no_witness() {
+    for (count, culprit) in [(3, "all servers"), (1, "server 1")] {
+        let mut log = log(|_| {});
+        log.activities.retain(|activity| activity.server <= count);
+        for activity in &mut log.activities {
+            activity.servers = count.into();
+        }
+        for server in 1..=count {
+            restart(&mut log, server, FAULT);
+        }
+        let history = History::of([&log].into_iter()).unwrap();
+        for period in [50..70, 65..80, 0..180] {
+            let found = history.explain(&(at(period.start)..at(period.end)));
+            assert!(found.verdict == Verdict::Outage && found.also.is_empty(), "{found:#?}");
+            assert!(found.missing_logs.is_empty(), "{found:#?}");
+            assert_eq!(found.cause.unwrap().culprit, culprit);
+        }
+        assert!(history.explain(&(at(30)..at(60))).cause.is_none());
+        let (incidents, count) = history.incidents(5);
+        assert_eq!((count, &incidents[0].time), (1, &(at(60)..at(95))), "{incidents:#?}");
+    }
+}
+
+#[test]
+fn restarts_in_turn_are_no_outage() {
+    let mut log = log(|_| {});
+    for (server, down) in [(1, 60..65), (2, 70..75), (3, 80..85)] {
+        restart(&mut log, server, down);
+    }
+    let found = explained(&log);
+    assert_eq!((found.verdict, found.also.len()), (Verdict::Usual, 2), "{found:#?}");
+}
+
+#[test]
+fn a_log_that_does_not_cover_the_period_is_missing_unless_its_server_was_down() {
+    for lacking in [0..120, 30..180, 30..120, 70..120] {
+        let mut log = log(slow_disks);
+        cut(&mut log, 2, lacking.clone());
+        assert_eq!(explained(&log).missing_logs, [2], "{lacking:?}");
+        assert_eq!(History::of([&log].into_iter()).unwrap().incidents(5).0.last().unwrap().missing_logs, [2].into());
+    }
+    assert!(explained(&log(dead)).missing_logs.is_empty());
+
+    // The others heard it during the gap, so a file is missing, although the next one begins with a start.
+    let mut heard = log(|_| {});
+    restart(&mut heard, 2, 30..120);
+    let found = explained(&heard);
+    assert!(found.cause.is_none() && found.missing_logs == [2], "{found:#?}");
+
+    let mut frozen = log(paused);
+    cut(&mut frozen, 2, 30..120);
+    assert!(explained(&frozen).cause.unwrap().evidence.contains("down, frozen or cut off"));
+}
+
+#[test]
+fn a_log_without_a_time_of_day_is_missing() {
+    let mut log = log(paused);
+    for activity in log.activities.iter_mut().filter(|activity| activity.server == 2) {
+        activity.at = Timestamp::new(activity.at.since(at(0)).get());
+    }
+    assert_eq!(History::of([&log].into_iter()).unwrap().extent(), at(0)..at(180));
+    assert_eq!(explained(&log).missing_logs, [2]);
+}
+
 #[test]
 fn absurd_values_cause_no_panic() {
     let mut log = log(|activity| {

@@ -2,7 +2,7 @@
 //! the load's own host paused.
 //!
 //! **Time** counts from the earliest start among logs that overlap, and from its own start for any other log, so runs
-//! from different hours are overlaid.
+//! from different hours are overlaid. The files of one server's log count as one log.
 //!
 //! | file | job |
 //! |---|---|
@@ -38,6 +38,7 @@ pub use self::canvas::{PlotError, plain};
 use self::curves::Curve;
 use self::marks::Mark;
 pub use self::subjects::{Servers, Subjects};
+use super::select::Source;
 use super::series::{Log, Point};
 use super::time::is_dated;
 
@@ -48,8 +49,6 @@ pub const MARK: &str = "<desc>Made by ordain</desc>";
 const PANEL: u32 = 340;
 const LOSS_PANEL: u32 = 170;
 const HICCUP_PANEL: u32 = 220;
-/// The longest time between two files of a server's log.
-const ROTATION_GAP: Span = Span::secs(10);
 
 /// Draws logs, each with its name, as one SVG.
 ///
@@ -135,13 +134,23 @@ fn marked(picture: &str) -> String {
 
 /// The time origin of each log: the earliest start among the logs that overlap.
 pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
-    let reach = |log: &Log| {
-        // The next file of a server's log begins where this one ends, and must count as overlapping it.
-        let slack = if log.is_of_server() { ROTATION_GAP } else { Span::default() };
-        let Range { start, end } = time_covered(log);
-        start..Timestamp::new(end.get().saturating_add(slack.get()))
-    };
-    let mut all: Vec<(usize, Range<Timestamp>)> = logs.map(reach).enumerate().collect();
+    origins(logs.map(time_covered))
+}
+
+/// The same for files. Those of one server's log share an origin, however long the gaps between them are.
+#[must_use]
+pub fn zeros_of_files(sources: &[Source]) -> Vec<Timestamp> {
+    let covered: Vec<_> = sources.iter().map(|source| (source, time_covered(&source.log))).collect();
+    let dated = || covered.iter().filter(|(_, time)| is_dated(time.start));
+    origins(covered.iter().map(|(source, own)| {
+        let of_log = dated().filter(|(other, _)| is_dated(own.start) && source.is_of_same_log(other));
+        of_log.fold(own.clone(), |all, (_, time)| all.start.min(time.start)..all.end.max(time.end))
+    }))
+}
+
+/// For each stretch of time, the earliest start among those that overlap.
+fn origins(times: impl Iterator<Item = Range<Timestamp>>) -> Vec<Timestamp> {
+    let mut all: Vec<(usize, Range<Timestamp>)> = times.enumerate().collect();
     all.sort_by_key(|(_, time)| time.start);
     let mut zeros = vec![Timestamp::default(); all.len()];
     let mut zero = Timestamp::default();

@@ -3,7 +3,7 @@
 //! A load's log is a run, and is drawn as it is. Servers' logs of the same time are a cluster: they are merged, and of
 //! their stages only the one that includes most is drawn, unless others are asked for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_types::Timestamp;
 
@@ -14,9 +14,6 @@ use crate::merge::merged_log;
 use crate::read::ReadError;
 use crate::select::Source;
 use crate::series::Log;
-
-/// Every server that was asked anything has this stage, whatever its release.
-const MAIN_STAGE: &str = ORDER;
 
 /// How the logs of a cluster's servers are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,8 +37,10 @@ pub struct Subjects {
     pub notes: Vec<String>,
 }
 
-fn has_tag(source: &Source, tag: &str) -> bool {
-    source.log.series.iter().any(|series| series.tag.as_deref() == Some(tag))
+/// The stage that is drawn of a server's file; `None` if it has no requests in the chosen time. Only a sample of the
+/// requests has a total, but it includes their wait for a paused server. Logs of 0.1.5 and earlier have none.
+fn main_stage(source: &Source) -> Option<&'static str> {
+    [TOTAL, ORDER].into_iter().find(|tag| source.has_row_of(tag))
 }
 
 impl Subjects {
@@ -49,16 +48,14 @@ impl Subjects {
     pub fn of(sources: Vec<Source>, zeros: &[Timestamp], servers: Servers) -> Result<Self, ReadError> {
         let mut subjects = Self::default();
         let mut clusters: BTreeMap<Timestamp, Vec<Source>> = BTreeMap::new();
-        let mut hides_stages = false;
-        // Only a sample of the requests has a total, but it includes their wait for a paused server.
-        let is_current = |source: &Source| has_tag(source, TOTAL) || !has_tag(source, MAIN_STAGE);
-        let stage = if sources.iter().all(is_current) { TOTAL } else { MAIN_STAGE };
+        let mut stages = BTreeSet::new();
         for (mut source, zero) in sources.into_iter().zip(zeros) {
             let is_of_server = source.log.is_of_server();
             if is_of_server && !source.has_chosen_tags() {
+                let stage = main_stage(&source);
+                stages.extend(stage);
                 // Rows without a tag, and hiccups, are those of a load that was merged with the server's.
-                source.choose_tags(vec![None, Some(HICCUPS.to_owned()), Some(stage.to_owned())]);
-                hides_stages = true;
+                source.choose_tags(vec![None, Some(HICCUPS.to_owned()), Some(stage.unwrap_or(TOTAL).to_owned())]);
             }
             for remark in &source.about.remarks {
                 subjects.notes.push(super::plain(&format!("{}: {}.", source.path.display(), remark.text())));
@@ -69,8 +66,13 @@ impl Subjects {
                 subjects.add(source, *zero)?;
             }
         }
-        if hides_stages {
-            subjects.notes.push(format!("The servers' curves show the tag `{stage}`; choose other tags with --tag."));
+        if let Some(first) = stages.first() {
+            let shown = if stages.len() == 1 {
+                format!("`{first}`")
+            } else {
+                format!("`{TOTAL}`, or `{ORDER}` where a file lacks it")
+            };
+            subjects.notes.push(format!("The servers' curves show the tag {shown}; choose other tags with --tag."));
         }
         if clusters.values().any(|cluster| cluster.len() > 1) {
             subjects

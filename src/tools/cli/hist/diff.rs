@@ -83,7 +83,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         _ => (&args.before[..], &args.after[..]),
     };
     check_distinct(before.iter().chain(after))?;
-    let (sources, _) = args.part.choose(before.iter().chain(after), own_zeros)?;
+    let (sources, _) = args.part.choose(args.part.read(before.iter().chain(after))?, own_zeros)?;
     let on_units = args.part.note_on_units(&sources);
     let abouts: Vec<About> = sources.iter().map(|source| source.about.clone()).collect();
     let (abouts_before, abouts_after) = abouts.split_at(before.len());

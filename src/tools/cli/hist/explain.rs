@@ -52,6 +52,7 @@ struct Incident {
     #[serde(flatten, serialize_with = "as_from_and_to")]
     time: Range<Timestamp>,
     cause: Option<Finding>,
+    missing_logs: Vec<u8>,
 }
 
 fn as_from_and_to<S: serde::Serializer>(time: &Range<Timestamp>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -62,10 +63,17 @@ impl Report {
     /// `None` unless some of the logs are servers'.
     pub(super) fn of(sources: &[Source]) -> Option<Self> {
         let history = History::of(sources.iter().map(|source| &source.log))?;
-        let (from, to) = sources.iter().find(|source| !source.log.activities.is_empty())?.period();
+        let (from, to) = sources.iter().find(|source| source.log.dated_activities().next().is_some())?.period();
         if from.is_none() && to.is_none() {
             let (worst, count) = history.incidents(INCIDENTS_LISTED);
-            let worst = worst.into_iter().map(|it| Incident { time: it.time, cause: it.cause }).collect();
+            let worst = worst
+                .into_iter()
+                .map(|it| Incident {
+                    time: it.time,
+                    cause: it.cause,
+                    missing_logs: it.missing_logs.into_iter().collect(),
+                })
+                .collect();
             return Some(Self::Incidents(Incidents { count, worst }));
         }
         let extent = history.extent();
@@ -107,7 +115,11 @@ impl Incidents {
         };
         for incident in &self.worst {
             let cause = incident.cause.as_ref().map_or("slow, for no known reason".to_owned(), headline);
-            text += &format!("  {}  {cause}\n", stretch(&incident.time));
+            let caveat = match &incident.missing_logs[..] {
+                [] => String::new(),
+                missing => format!(" (without a log of {})", words::servers(missing)),
+            };
+            text += &format!("  {}  {cause}{caveat}\n", stretch(&incident.time));
         }
         let files: Vec<String> = files.iter().map(out::quoted).collect();
         let end_of_flags =
@@ -161,6 +173,9 @@ impl Period {
 
     fn servers_and_clients(&self) -> String {
         let found = &self.explanation;
+        if found.servers.is_empty() {
+            return String::new();
+        }
         let mut servers = Table::new(&[Left(18), Right(20), Right(20), Right(17), Right(20)]);
         servers.row("server", ["answers/s (usually)", "total (usually)", "paused (usually)", "sync (usually)"]);
         for server in &found.servers {
@@ -185,6 +200,7 @@ impl Period {
         let found = &self.explanation;
         let part = found.part.map(part_name).unwrap_or_default();
         let mut text = match found.verdict {
+            Verdict::Outage => "The whole cluster was down for some or all of this period.\n".to_owned(),
             Verdict::Slower => format!("Requests were slower than usual, mostly in the part `{part}`.\n"),
             Verdict::SomeSlower => "Most requests were as fast as usual, but some took far longer.\n".to_owned(),
             Verdict::Usual => "Inside the cluster, requests were about as fast as usual.\n".to_owned(),
@@ -208,7 +224,9 @@ impl Period {
         text.extend(found.also.iter().map(|finding| lines("also", finding)));
         if !found.missing_logs.is_empty() {
             let servers = words::servers(&found.missing_logs);
-            text += &format!("No log of {servers} was given. Add the logs of all servers, or a cause may be missed.\n");
+            text += &format!(
+                "No log of {servers} covers this period, so the cause may be wrong or missed. Add the missing files.\n"
+            );
         }
         text
     }

@@ -21,7 +21,7 @@ use ordain_hist::plot::{self, Servers, Subjects};
 use ordain_hist::select::Source;
 use ordain_workload::output_file::{Kind, Output, OutputError};
 
-use self::part::{Part, check_distinct, shared_zeros, tell};
+use self::part::{Part, check_distinct, tell};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -80,7 +80,8 @@ enum Command {
 #[command(after_help = "Example:
   ordain hist merge a.hlog b.hlog -o both.hlog
 
-Rows that cover the same second and have the same tag are merged into one row.")]
+Rows that cover the same second and have the same tag are merged into one row. The rotated logs of servers are found \
+automatically, unless you give a relative time.")]
 struct Merge {
     /// The histogram logs (.hlog files) to read
     #[arg(value_name = "FILE", required = true)]
@@ -137,7 +138,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
 fn merged(args: &Merge) -> Result<ExitCode, Error> {
     let output = Output::plan("-o", &args.output, Kind::Log)?;
-    let inputs = args.files.iter().filter_map(|path| path.canonicalize().ok());
+    let rotated = args.part.rotated(&args.files);
+    let inputs = args.files.iter().chain(&rotated).filter_map(|path| path.canonicalize().ok());
     if args.output.canonicalize().is_ok_and(|out| out.is_file() && inputs.into_iter().any(|path| path == out)) {
         return Err(Error::usage(format!(
             "-o {}: this file is one of the logs to be merged; choose another name",
@@ -145,7 +147,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
         )));
     }
     check_distinct(&args.files)?;
-    let (sources, _) = args.part.choose(&args.files, shared_zeros)?;
+    let (sources, _) = args.part.choose(args.part.read_with_rotated(&args.files)?, plot::zeros_of_files)?;
     tell(args.part.note_on_units(&sources).as_deref());
     let readers = sources.iter().map(Source::reader).collect::<Result<_, _>>()?;
     let done = output.whole(|file| {
@@ -159,7 +161,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
         "{}: merged {} latencies from {} logs{lost}",
         args.output.display(),
         grouped(done.count),
-        args.files.len()
+        sources.len()
     ));
     if done.losses.is_unfinished {
         out::note(format_args!("ordain: at least one input log is {UNFINISHED_NOTE}"));
@@ -170,7 +172,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
 fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     let output = args.output.as_deref().map(|path| Output::plan("-o", path, Kind::Picture)).transpose()?;
     let foreign = args.output.as_deref().and_then(foreign_ending);
-    let (sources, zeros) = args.part.choose(&args.part.with_rotated(&args.files), shared_zeros)?;
+    let (sources, zeros) = args.part.choose(args.part.read_with_rotated(&args.files)?, plot::zeros_of_files)?;
     let servers = if args.separate { Servers::Separate } else { Servers::Merged };
     let on_units = args.part.note_on_units(&sources);
     tell(on_units.as_deref());

@@ -5,9 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ordain_hist::dialect::Unit;
-use ordain_hist::plot;
 use ordain_hist::read::ReadError;
-use ordain_hist::select::{Selection, Source};
+use ordain_hist::select::{Selection, Source, drop_repeats};
 use ordain_hist::series::Log;
 use ordain_hist::time::{Time, is_dated};
 use ordain_types::{Span, Timestamp};
@@ -35,21 +34,63 @@ pub(super) struct Part {
     unit: Option<Unit>,
 }
 
+/// The logs that were read, and where each begins.
+type Chosen = (Vec<Source>, Vec<Timestamp>);
+/// Says where each log begins.
+type Zeros = fn(&[Source]) -> Vec<Timestamp>;
+
 impl Part {
-    /// Reads the logs, and chooses the part. Returns the logs, and where `zeros` says that each begins.
-    pub(super) fn choose<'a>(
-        &self,
-        paths: impl IntoIterator<Item = &'a PathBuf>,
-        zeros: fn(&[Source]) -> Vec<Timestamp>,
-    ) -> Result<(Vec<Source>, Vec<Timestamp>), Error> {
-        let mut sources = paths.into_iter().map(|path| read(path, self.unit)).collect::<Result<Vec<_>, _>>()?;
+    /// Reads exactly these logs.
+    pub(super) fn read<'a>(&self, paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<Vec<Source>, ReadError> {
+        paths.into_iter().map(|path| read(path, self.unit)).collect()
+    }
+
+    /// Reads these logs, and their older files. Nobody has asked for those, so one that is of no use is only noted.
+    pub(super) fn read_with_rotated(&self, given: &[PathBuf]) -> Result<Vec<Source>, ReadError> {
+        let mut sources = self.read(given)?;
+        for path in self.rotated(given) {
+            match read(&path, self.unit) {
+                // Reading it has noted that it cannot be placed among the other files.
+                Ok(source) if source.lacks_header() => {}
+                Ok(source) => sources.push(source),
+                Err(error) => out::note(format_args!("ordain: skipped the rotated log {error}")),
+            }
+        }
+        Ok(sources)
+    }
+
+    /// The older files of the servers' logs among `given`. Offsets count from the start of a given file, so with
+    /// those, there are none.
+    pub(super) fn rotated(&self, given: &[PathBuf]) -> Vec<PathBuf> {
+        let has_offset = [self.from, self.to].iter().any(|time| matches!(time, Some(Time::After(_))));
+        if has_offset { Vec::new() } else { rotated::beside(given) }
+    }
+
+    /// Chooses the part, which must have rows.
+    pub(super) fn choose(&self, sources: Vec<Source>, zeros: Zeros) -> Result<Chosen, Error> {
+        self.select(sources, zeros, false)
+    }
+
+    /// Chooses the part, which may also be a gap in the servers' logs.
+    pub(super) fn choose_or_gap(&self, sources: Vec<Source>, zeros: Zeros) -> Result<Chosen, Error> {
+        self.select(sources, zeros, true)
+    }
+
+    fn select(&self, mut sources: Vec<Source>, zeros: Zeros, allows_gap: bool) -> Result<Chosen, Error> {
+        drop_repeats(&mut sources)?;
+        for source in sources.iter().filter(|source| source.has_repeats()) {
+            let path = source.path.display();
+            out::note(format_args!("ordain: {path}: skipped the rows that another file of this log has too"));
+        }
         let zeros = zeros(&sources);
-        let selection = Selection { from: self.from, to: self.to, tags: self.tag.clone() };
+        let selection = Selection { from: self.from, to: self.to, tags: self.tag.clone(), allows_gap };
         selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
+        if !sources.iter().any(Source::has_chosen) {
+            return Ok((sources, zeros));
+        }
         for (source, zero) in sources.iter().zip(&zeros) {
             // A period lies in only one or two of the files of a server's log.
-            let is_beside_chosen =
-                sources.iter().any(|other| other.has_chosen() && rotated::are_of_one_log(&source.path, &other.path));
+            let is_beside_chosen = sources.iter().any(|other| other.has_chosen() && source.is_of_same_log(other));
             if !source.log.series.is_empty() && !source.has_chosen() && !is_beside_chosen {
                 let contents = source.contents(*zero);
                 let untagged = source.log.series.iter().filter(|series| series.tag.is_none()).count();
@@ -59,14 +100,6 @@ impl Part {
             }
         }
         Ok((sources, zeros))
-    }
-
-    /// These logs, and the older files of those that are servers'. Offsets count from the start of a given file, so
-    /// with those, no other is added.
-    pub(super) fn with_rotated(&self, given: &[PathBuf]) -> Vec<PathBuf> {
-        let has_offset = [self.from, self.to].iter().any(|time| matches!(time, Some(Time::After(_))));
-        let older = if has_offset { Vec::new() } else { rotated::beside(given) };
-        [given, &older].concat()
     }
 
     /// A note if a unit had to be assumed, or if `--unit` applies to no log. It belongs beside the numbers.
@@ -117,11 +150,6 @@ pub(super) fn own_zeros(sources: &[Source]) -> Vec<Timestamp> {
     sources.iter().map(Source::beginning).collect()
 }
 
-/// Logs that overlap count from the same time, as on the axis of a plot.
-pub(super) fn shared_zeros(sources: &[Source]) -> Vec<Timestamp> {
-    plot::zeros(sources.iter().map(|source| &source.log))
-}
-
 pub(super) fn chosen(sources: Vec<Source>) -> Result<Vec<Log>, ReadError> {
     sources.into_iter().map(Source::into_chosen).collect()
 }
@@ -155,7 +183,7 @@ fn unit(text: &str) -> Result<Unit, String> {
 }
 
 /// Reads a log, and says what is missing in it.
-fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
+fn read(path: &Path, unit: Option<Unit>) -> Result<Source, ReadError> {
     let source = Source::read(path, unit)?;
     let note = |what: &str| out::note(format_args!("ordain: {}: {what}", path.display()));
     if source.zeros > 0 {
@@ -168,6 +196,11 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
         note(
             "no header gives the start time of the rows at the top of the file, so they are assumed to end where the \
              rows with a known time begin",
+        );
+    }
+    if source.lacks_header() {
+        note(
+            "the file has no header, so its rows have no time of day and are not used to find a cause; copy the whole log",
         );
     }
     if source.log.is_cut {

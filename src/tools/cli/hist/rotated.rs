@@ -27,20 +27,13 @@ pub(super) fn beside(given: &[PathBuf]) -> Vec<PathBuf> {
     found
 }
 
-/// Whether two files belong to the log of one server.
-pub(super) fn are_of_one_log(one: &Path, other: &Path) -> bool {
-    fn server(path: &Path) -> Option<&str> {
-        path.file_name()?.to_str()?.strip_prefix("server-")?.split(['.', '-', '_']).next()
-    }
-    one.parent() == other.parent() && server(one).is_some() && server(one) == server(other)
-}
-
 /// Whether `other` is what the log `name` of a server becomes: `server-1.1.hlog`, `server-1.hlog.2.gz`,
 /// `server-1.hlog-20270108` and the like.
 fn is_rotated(name: &str, other: &str) -> bool {
     let Some(stem) = name.strip_suffix(".hlog").filter(|stem| stem.starts_with("server-")) else { return false };
     let Some(rest) = other.strip_prefix(stem) else { return false };
-    let rest = rest.strip_suffix(".gz").unwrap_or(rest);
+    // Only gzip can be read. The others are found so that the user learns to unpack them.
+    let rest = [".gz", ".xz", ".zst", ".bz2"].iter().find_map(|ending| rest.strip_suffix(ending)).unwrap_or(rest);
     let Some((before, after)) = rest.split_once(".hlog") else { return false };
     let is_number = |text: &str| {
         text.is_empty()
@@ -55,7 +48,17 @@ mod tests {
 
     #[test]
     fn only_older_files_of_the_same_server_are_taken() {
-        for rest in [".1.hlog", ".hlog.1", ".hlog.2.gz", ".hlog-20270108", "-2027-01-08.hlog.gz", ".1.hlog.1"] {
+        for rest in [
+            ".1.hlog",
+            ".hlog.1",
+            ".hlog.2.gz",
+            ".hlog.3.xz",
+            ".hlog.4.zst",
+            ".hlog.5.bz2",
+            ".hlog-20270108",
+            "-2027-01-08.hlog.gz",
+            ".1.hlog.1",
+        ] {
             assert!(is_rotated("server-1.hlog", &format!("server-1{rest}")), "{rest}");
         }
         for other in ["server-1.hlog", "server-12.hlog", "server-2.1.hlog", "server-1.stats", "server-1.hlog.svg"] {

@@ -60,8 +60,8 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut summaries = Vec::new();
-    let files = args.part.with_rotated(&args.files);
-    let (sources, zeros) = args.part.choose(&files, own_zeros)?;
+    let (sources, zeros) = args.part.choose_or_gap(args.part.read_with_rotated(&args.files)?, own_zeros)?;
+    let files: Vec<PathBuf> = sources.iter().map(|source| source.path.clone()).collect();
     let report = Report::of(&sources);
     let on_units = args.part.note_on_units(&sources);
     let runs: Vec<Run> = sources.iter().filter_map(|source| Run::of(&source.path, &source.about)).collect();
@@ -77,7 +77,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
                 .expect("a summary has string keys only"),
         )?;
     } else {
-        let mut text = table(&summaries);
+        let mut text = if summaries.is_empty() && report.is_some() { String::new() } else { table(&summaries) };
         text.extend(runs.iter().map(Run::text));
         text.extend(on_units.map(|note| note + "\n"));
         text.extend(report.map(|report| report.text(&args.files)));

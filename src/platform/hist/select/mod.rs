@@ -3,34 +3,41 @@
 //! **Why logs are read twice.** Which rows a time means depends on where the logs begin and end, and a row's histogram
 //! is not kept. A pipe is copied to a temporary file during the first reading.
 //! **Why by the middle of a row.** A histogram cannot be divided, and rows begin a little off the second.
-//! **Not here**: how times are written ([`super::time`]).
+//! **Not here**: how times are written ([`super::time`]), and what copies of a log share (`copies`).
+
+mod copies;
+#[cfg(test)]
+mod tests;
 
 use std::fs::File;
 use std::io::Seek as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use ordain_types::Timestamp;
+use ordain_types::{Span, Timestamp};
 
+pub(crate) use self::copies::Repeats;
 use super::about::About;
 use super::activity::Activity;
 use super::dialect::{Dialect, SecondColumn, Unit};
 use super::read::{Filter, ReadError, Reader};
 use super::series::{Log, Point};
 use super::tee::{self, Tee};
-use super::time::{Time, is_dated, utc};
+use super::time::{SEVERAL_DAYS, Time, is_dated, is_on_two_days, utc};
 
 /// How rows without a tag are asked for.
 const UNTAGGED: &str = "-";
 /// Maximum number of tags that an error lists for a log.
 const TAGS_LISTED: usize = 20;
+/// How long a time of day lasts if no `--to` follows it.
+const MINUTE: Span = Span::secs(60);
 
 /// A log that was read once, and can be read again.
 pub struct Source {
     /// Its name.
     pub path: PathBuf,
     file: File,
-    /// All of it.
+    /// All of it, except what [`drop_repeats`] has found in another file.
     pub log: Log,
     /// Zero bytes that were skipped.
     pub zeros: u64,
@@ -43,6 +50,7 @@ pub struct Source {
     stated_start: Option<Timestamp>,
     dialect: Dialect,
     filter: Filter,
+    repeats: Repeats,
 }
 
 impl Source {
@@ -75,6 +83,7 @@ impl Source {
                 is_unit_assumed: unit.is_none() && !reader.is_unit_known(),
             },
             filter: Filter::default(),
+            repeats: Repeats::default(),
         };
         if source.dialect.second_column == SecondColumn::End {
             source.log = Log::of(&mut source.reader()?)?;
@@ -95,7 +104,7 @@ impl Source {
         let fail = |source| ReadError::File { path: self.path.clone(), source };
         let mut again = self.file.try_clone().map_err(fail)?;
         again.rewind().map_err(fail)?;
-        let reader = Reader::unpacking(&self.path, again)?.in_dialect(self.dialect);
+        let reader = Reader::unpacking(&self.path, again)?.in_dialect(self.dialect).without(self.repeats.clone());
         let earliest = self.chosen_rows().map(|point| point.at).min();
         Ok(reader.only(self.filter.clone(), self.assumed_base).beginning_at(earliest))
     }
@@ -113,6 +122,30 @@ impl Source {
     #[must_use]
     pub const fn period(&self) -> (Option<Timestamp>, Option<Timestamp>) {
         (self.filter.from, self.filter.to)
+    }
+
+    /// Whether both files belong to the log of one server.
+    #[must_use]
+    pub fn is_of_same_log(&self, other: &Self) -> bool {
+        copies::are_of_one_log(&self.path, &other.path)
+    }
+
+    /// Whether some of it is left out, because another file has it too.
+    #[must_use]
+    pub fn has_repeats(&self) -> bool {
+        !self.repeats.is_empty()
+    }
+
+    /// Whether it is a server's log that has lost its header, and with it the time of day.
+    #[must_use]
+    pub fn lacks_header(&self) -> bool {
+        !self.log.activities.is_empty() && self.log.dated_activities().next().is_none()
+    }
+
+    /// Whether a row with this tag lies in the chosen time.
+    pub(super) fn has_row_of(&self, tag: &str) -> bool {
+        let tagged = self.log.series.iter().filter(|series| series.tag.as_deref() == Some(tag));
+        tagged.flat_map(|series| &series.points).any(|point| self.filter.has_row(point.at, point.length))
     }
 
     /// Whether tags were asked for.
@@ -186,6 +219,32 @@ impl Source {
     }
 }
 
+/// Leaves out of each file what an earlier file of the same server's log has too, as a copy does. Call it before a part
+/// is chosen.
+pub fn drop_repeats(sources: &mut [Source]) -> Result<(), ReadError> {
+    for index in 0..sources.len() {
+        let (earlier, rest) = sources.split_at_mut(index);
+        let source = &mut rest[0];
+        for other in earlier {
+            if source.is_of_same_log(other) {
+                source.repeats.add(&source.log, &other.log);
+            }
+        }
+        if source.has_repeats() {
+            source.log = Log::of(&mut source.reader()?)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the chosen period lies between intervals of servers: some begin before its end, and some end after its
+/// start.
+fn is_between_intervals(sources: &[Source]) -> bool {
+    let intervals = || sources.iter().flat_map(|source| source.log.dated_activities().map(|it| (&source.filter, it)));
+    intervals().any(|(filter, activity)| filter.to.is_some_and(|to| activity.at < to))
+        && intervals().any(|(filter, activity)| filter.from.is_some_and(|from| activity.end() > from))
+}
+
 /// What was asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
@@ -195,6 +254,8 @@ pub struct Selection {
     pub to: Option<Time>,
     /// None means all.
     pub tags: Vec<String>,
+    /// Whether a period may fall into a gap of the servers' logs. It then has no rows, but can be explained.
+    pub allows_gap: bool,
 }
 
 impl Selection {
@@ -223,7 +284,8 @@ impl Selection {
         for (source, zero) in sources.iter_mut().zip(zeros) {
             source.filter = self.filter_for(*zero, dated_extent.as_ref())?;
         }
-        if self.is_all() || sources.iter().any(Source::has_chosen) {
+        let is_allowed_gap = || self.allows_gap && self.tags.is_empty() && is_between_intervals(sources);
+        if self.is_all() || sources.iter().any(Source::has_chosen) || is_allowed_gap() {
             return Ok(());
         }
         let of_tags = if self.tags.is_empty() { "" } else { " with these tags" };
@@ -242,6 +304,13 @@ impl Selection {
         };
         if from.zip(to).is_some_and(|(from, to)| from >= to) {
             return Err("--from is not before --to".to_owned());
+        }
+        // The logs may begin within the period, after the time that `--from` names on their first day.
+        if let (Some(Time::OfDay(_)), None | Some(Time::OfDay(_))) = (self.from, self.to)
+            && let Some((from, dated)) = from.zip(dated_extent)
+            && is_on_two_days(&(from..to.unwrap_or(Timestamp::new(from.get() + MINUTE.get()))), dated)
+        {
+            return Err(format!("--from {SEVERAL_DAYS}"));
         }
         let tags = self.tags.iter().map(|tag| Some(tag.clone()).filter(|tag| tag != UNTAGGED)).collect();
         Ok(Filter { from, to, tags })
