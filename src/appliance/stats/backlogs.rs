@@ -2,9 +2,10 @@
 //!
 //! **Limits**: a server reports the [`FULLEST`] cursors, so the size of its metrics does not depend on how many
 //! participants are registered. They include all that a verdict or an alert needs: the whole order if it is near its
-//! quota, the oldest cursor, and a stopped replica and a full backlog if there are any. A standby's cursor comes before
-//! all that are not near their quota, because an alert fires if it is missing.
+//! quota, the oldest cursor, a stopped replica and a full backlog if there are any, and up to four standbys. A standby
+//! is reported even while it keeps up, because an alert fires if it is missing.
 //! `ordain participant list` shows all.
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use ordain_types::{NodeId, Timestamp};
@@ -90,9 +91,33 @@ fn share(state: &BacklogState) -> u64 {
     (state.bytes << 20) / state.quota.max(1)
 }
 
-/// The cursors that matter most, each with its rank.
+/// Whether a cursor is a standby's. Only its name tells it from that of another reader of the whole order.
+/// The alerts in `docs/monitoring/alerts.yml` match the same names.
+#[must_use]
+pub fn is_standby(cursor: CursorId) -> bool {
+    cursor.participant().is_none() && ["site", "standby"].iter().any(|prefix| cursor.name().starts_with(prefix))
+}
+
+/// How many standbys are sure of a row. Further ones compete with the other cursors.
+const STANDBY_ROWS: usize = FULLEST / 2;
+const _: () = assert!(STANDBY_ROWS + 4 <= FULLEST, "`Ranking::rows_with` needs rows for four more cursors");
+
+/// The cursors that matter most.
 #[derive(Default)]
-struct Ranking([Option<(Rank, BacklogState)>; FULLEST]);
+struct Ranking {
+    /// The highest rank comes first.
+    ranked: [Option<(Rank, BacklogState)>; FULLEST],
+    /// Those that are furthest behind, by the time of their oldest unacknowledged transaction.
+    standbys: [Option<(Option<Reverse<Timestamp>>, BacklogState)>; STANDBY_ROWS],
+}
+
+/// Inserts a cursor by its key, the highest first. If all rows are taken, the lowest drops out.
+fn insert<K: Ord + Copy>(rows: &mut [Option<(K, BacklogState)>], key: K, state: BacklogState) {
+    if let Some(at) = rows.iter().position(|other| other.is_none_or(|(other, _)| other < key)) {
+        rows[at..].rotate_right(1);
+        rows[at] = Some((key, state));
+    }
+}
 
 /// How much a cursor matters. An earlier field outweighs all later ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,12 +138,13 @@ enum CursorPace {
 }
 
 impl Ranking {
-    /// Inserts a cursor by its rank, the highest first. If all rows are taken, the lowest drops out.
+    /// Keeps a cursor if it is among those that matter most so far.
     fn offer(&mut self, state: BacklogState, pace: CursorPace) {
         let is_slowest = pace == CursorPace::Slowest;
         let is_near = is_slowest && is_near(state.bytes, state.quota);
         // Many stopped replicas must not hide a full backlog.
-        let has_room_for_stopped = || self.0.iter().flatten().filter(|(rank, _)| rank.is_stopped).count() < FULLEST / 2;
+        let has_room_for_stopped =
+            || self.ranked.iter().flatten().filter(|(rank, _)| rank.is_stopped).count() < FULLEST / 2;
         let rank = Rank {
             stops_all: is_near && state.cursor.participant().is_none(),
             is_stopped: votes::is_stopped(state.cursor) && has_room_for_stopped(),
@@ -127,9 +153,9 @@ impl Ranking {
             is_of_order: state.cursor.participant().is_none(),
             share: share(&state),
         };
-        if let Some(at) = self.0.iter().position(|other| other.is_none_or(|(other, _)| other < rank)) {
-            self.0[at..].rotate_right(1);
-            self.0[at] = Some((rank, state));
+        insert(&mut self.ranked, rank, state);
+        if is_standby(state.cursor) {
+            insert(&mut self.standbys, state.oldest.map(Reverse), state);
         }
     }
 
@@ -148,17 +174,29 @@ impl Ranking {
         }
     }
 
-    /// The rows to publish: the ranked cursors, with `oldest` among them.
+    /// The rows to publish: the cursors that a verdict or an alert needs, and then the others by their rank.
     fn rows_with(&self, oldest: Option<BacklogState>) -> [Option<BacklogState>; FULLEST] {
-        let mut fullest = self.0.map(|row| row.map(|(_, state)| state));
-        // An alert needs the oldest cursor, however small its backlog is.
-        if oldest.is_some() && !fullest.contains(&oldest) {
-            fullest[FULLEST - 1] = oldest;
+        let ranked = || self.ranked.iter().flatten().copied();
+        let first = |is_of_kind: fn(Rank) -> bool| ranked().find(|(rank, _)| is_of_kind(*rank)).map(|(_, state)| state);
+        let one_of_each_kind = [
+            oldest,
+            first(|rank| rank.stops_all),
+            first(|rank| rank.is_stopped),
+            // This is a full backlog, if there is one.
+            first(|rank| !rank.stops_all && !rank.is_stopped),
+        ];
+        let standbys = self.standbys.iter().flatten().map(|(_, state)| *state);
+        let wanted = one_of_each_kind.into_iter().flatten().chain(standbys).chain(ranked().map(|(_, state)| state));
+
+        let mut fullest = [None; FULLEST];
+        for state in wanted {
+            // The rows fill from the top, so a cursor that is wanted twice finds its own row before an empty one.
+            if let Some(row) = fullest.iter_mut().find(|row| row.is_none_or(|other| other == state)) {
+                *row = Some(state);
+            }
         }
         // The fullest comes first, equal shares go by cursor, and empty rows come last.
-        fullest.sort_unstable_by_key(|row| {
-            std::cmp::Reverse(row.map(|state| (share(&state), std::cmp::Reverse(state.cursor))))
-        });
+        fullest.sort_unstable_by_key(|row| Reverse(row.map(|state| (share(&state), Reverse(state.cursor)))));
         fullest
     }
 }
@@ -404,16 +442,48 @@ mod tests {
         assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(Some(4), None)]);
     }
 
+    fn of_order(name: &str, kib: u64) -> BacklogState {
+        let mut state = state(0, kib, 100);
+        state.cursor = CursorId::new(None, name).unwrap();
+        state
+    }
+
     #[test]
-    fn a_standby_that_keeps_up_is_published_beside_any_number_of_slower_cursors() {
+    fn standbys_are_published_beside_any_number_of_full_backlogs_and_an_older_reader() {
+        let audit = of_order("audit", 2);
+        let (dead, keeping_up) = (of_order("site-b", 1), of_order("standby", 0));
+        let mut ranking = Ranking::default();
+        ranking.offer(audit, CursorPace::Slowest);
+        ranking.offer(dead, CursorPace::Ahead);
+        ranking.offer(keeping_up, CursorPace::Ahead);
+        for id in 0..20 {
+            ranking.offer(state(id, 16, 16), CursorPace::Slowest);
+        }
+        let rows = ranking.rows_with(Some(audit));
+        assert_eq!(rows[FULLEST - 3..], [audit, dead, keeping_up].map(Some));
+    }
+
+    #[test]
+    fn many_standbys_hide_neither_the_slowest_of_them_nor_any_other_kind_of_trouble() {
         let mut ranking = Ranking::default();
         for id in 0..20 {
-            ranking.offer(state(id, 50, 100), CursorPace::Slowest);
+            let mut stopped = state(100 + id, 0, 16);
+            stopped.cursor = CursorId::new(Some(stopped.id), "stopped.a").unwrap();
+            ranking.offer(stopped, CursorPace::Ahead);
+            ranking.offer(of_order(&format!("site-{id}"), 2), CursorPace::Ahead);
         }
-        let mut standby = state(0, 0, 100);
-        standby.cursor = CursorId::new(None, "site-b").unwrap();
-        ranking.offer(standby, CursorPace::Ahead);
-        assert!(ranking.rows_with(Some(state(21, 1, 100))).contains(&Some(standby)));
+        let mut slowest_standby = of_order("site-z", 1);
+        slowest_standby.oldest = Some(Timestamp::new(1));
+        ranking.offer(slowest_standby, CursorPace::Ahead);
+        let (whole_order, full, oldest) = (of_order("audit", 90), state(1, 16, 16), state(2, 1, 100));
+        for state in [whole_order, full, oldest] {
+            ranking.offer(state, CursorPace::Slowest);
+        }
+        let rows = ranking.rows_with(Some(oldest));
+        for needed in [slowest_standby, whole_order, full, oldest] {
+            assert!(rows.contains(&Some(needed)), "{needed:?} is not in {rows:?}");
+        }
+        assert!(rows.iter().flatten().any(|state| votes::is_stopped(state.cursor)), "{rows:?}");
     }
 
     #[test]
@@ -425,7 +495,7 @@ mod tests {
             ranking.offer(state(id, 16, 16), CursorPace::Slowest);
             ranking.offer(stopped, CursorPace::Ahead);
         }
-        let stopped = ranking.0.iter().flatten().filter(|(_, state)| votes::is_stopped(state.cursor));
+        let stopped = ranking.ranked.iter().flatten().filter(|(_, state)| votes::is_stopped(state.cursor));
         assert_eq!(stopped.count(), FULLEST / 2);
     }
 

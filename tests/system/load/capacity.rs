@@ -55,6 +55,8 @@ fn flags_that_do_not_suit_the_kind_of_rate_are_refused() {
         ("--rate 100 --plot a.svg", "needs several rates"),
         ("--rate 100,200 --max-rate 150", "use it with --rate max"),
         ("--rate max --max-rate 10 --duration 1s", "too short for a search"),
+        ("--rate max --max-rate 30 --plot a.svg", "too short for a search up to --max-rate 30"),
+        ("--rate 30,0.4 --duration 500ms", "too short for the rate 0.4"),
         ("--rate 20,000", "for one rate, write 20000"),
     ] {
         let mut load = ordain();

@@ -154,6 +154,8 @@ fn fewer_sessions_than_servers_meet_their_targets_only_while_all_servers_are_up(
     };
     let healthy = run(&cluster, "--clients 1");
     assert_eq!(healthy.status.code(), Some(0), "{}", text(&healthy.stderr));
+    let said = text(&healthy.stdout) + &text(&healthy.stderr);
+    assert!(!said.contains("may be down"), "{said}");
     cluster.kill(3);
     for sessions in ["--clients 1", "--clients 2"] {
         let Output { status, stderr, .. } = run(&cluster, sessions);

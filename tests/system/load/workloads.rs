@@ -321,7 +321,7 @@ fn load_names_each_missing_right_and_the_command_that_grants_it() {
 fn search_judges_its_steps_by_subscribers_and_results() {
     let cluster = Cluster::start_with(1, &SETTINGS);
     // No step can meet this target, so the search keeps to low rates.
-    let search = format!("--rate max --duration 2s --target-p99 1us {PATIENT}");
+    let search = format!("--rate max --duration 3s --target-p99 1us {PATIENT}");
     let mut runs = vec![Service::open(&cluster).serve(&cluster, &format!("{search} --service 7 --data-bytes 8"))];
     runs.extend(
         ["subscribers", "calls"].map(|workload| run(load(&cluster), &format!("{search} --workload {workload}"))),

@@ -6,11 +6,14 @@ use std::str::FromStr;
 use ordain_client::sans_io::Choice;
 use ordain_engine::path::Path;
 use ordain_os::net::Coalesce;
+use ordain_types::duration::exact;
 use ordain_types::{LONG_DATA_MAX, NodeId, PARTICIPANTS_MAX, Span};
 use ordain_wire::data::votes::FIRST_SEQUENCE;
+use ordain_workload::load::report::seconds;
 use ordain_workload::load::workload::{BUILT_IN_MAX, Shape, Workload};
 use ordain_workload::load::{Arrival, Skew};
 
+use super::results::STEP_REQUESTS_MIN;
 use super::targets::{Share, Targets};
 use crate::error::Error;
 use crate::flags::expected::Expected;
@@ -48,8 +51,9 @@ than 100 requests, the maximum latency is used instead of the p99. A run also mi
 --duration by more than 5 % while waiting for answers. Unless you also give --target-ordered, a single unanswered \
 request is enough to miss --target-p99. The same rules hold for --target-p999, with 0.1 % and 1,000 requests.
 
-With a list of rates, each rate runs for --warmup and --duration, the lowest first. The test fails if any rate misses \
-a target. Without targets, a step is marked as missed if it loses requests, but the test does not fail.
+With a list of rates, each rate runs for --warmup and --duration, the lowest first. --duration must be long enough \
+for 10 requests at the lowest rate. The test fails if any rate misses a target. Without targets, a step is marked as \
+missed if it loses requests, but the test does not fail.
 
 `--rate max` estimates the highest rate in short steps (1/40 of the duration each), and then confirms that rate in \
 long steps (1/5 each). With --report or --plot, the last fifth of the duration goes to four lower rates, which \
@@ -237,6 +241,9 @@ impl Args {
                  max. To plot a run at one rate, record it with --hist, and use `ordain hist plot`",
             ));
         }
+        if let Rate::List(rates) = &self.rate {
+            check_lowest_rate(rates[0], self.duration)?;
+        }
         Ok(())
     }
 
@@ -279,6 +286,20 @@ impl Args {
         shape.participant_space = space;
         Ok(shape)
     }
+}
+
+/// Checks that the first step of a list has enough requests to say anything about its rate.
+fn check_lowest_rate(rate: f64, duration: Span) -> Result<(), Error> {
+    let needed_s = STEP_REQUESTS_MIN / rate;
+    if seconds(duration) >= needed_s {
+        return Ok(());
+    }
+    Err(Error::usage(format!(
+        "--duration {} is too short for the rate {rate}, because each rate of a list needs at least \
+         {STEP_REQUESTS_MIN} requests; give --duration {}s or more, or use higher rates",
+        exact(duration),
+        needed_s.ceil()
+    )))
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -430,5 +451,13 @@ mod tests {
         assert_eq!(choice("spread"), Ok(Choice::Spread));
         assert!(choice("0").is_err() && choice("8").is_err() && choice("2").is_ok());
         assert!(per_datagram("0").is_err() && per_datagram("auto").is_ok());
+    }
+
+    #[test]
+    fn a_list_is_refused_if_its_lowest_rate_has_too_few_requests() {
+        let error = check_lowest_rate(0.4, Span::millis(500)).unwrap_err().to_string();
+        assert!(error.contains("give --duration 25s or more"), "{error}");
+        assert!(check_lowest_rate(0.4, Span::secs(25)).is_ok());
+        assert!(check_lowest_rate(100.0, Span::millis(100)).is_ok());
     }
 }

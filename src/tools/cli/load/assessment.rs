@@ -151,7 +151,7 @@ fn servers(conditions: &Conditions, seconds: f64) -> Vec<Remark> {
     remarks
 }
 
-/// A caveat on each server that the load has not tried, as with `--server`. The results look the same if it is dead.
+/// A caveat on each server that was neither used nor probed, as with `--server`. Nothing shows that it is up.
 fn unused_servers(conditions: &Conditions) -> Vec<Remark> {
     if conditions.servers.iter().all(|server| server.answered == 0) {
         return Vec::new();
@@ -175,6 +175,7 @@ pub(super) fn server_rows(conditions: &Conditions) -> Vec<(String, String)> {
                 format!("{:.0} % of the answers", 100.0 * float(server.answered) / float(answered))
             }
             Participation::NotAsked => "not used in this run, and may be down".to_owned(),
+            Participation::Up => "not used in this run, but it answered a probe afterwards".to_owned(),
             _ => "no answers".to_owned(),
         };
         if server.avoided_s >= 0.001 {

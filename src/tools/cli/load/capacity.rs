@@ -12,7 +12,7 @@ use ordain_workload::load::report::Report;
 
 use super::assessment::Assessment;
 use super::machines::Servers;
-use super::results::{LoadResult, Step, StepKind};
+use super::results::{LoadResult, NO_REQUESTS, Step, StepKind};
 use crate::out;
 
 /// A short step is drawn up to this factor above the highest longer one. Beyond, it would squeeze the curve.
@@ -67,6 +67,11 @@ fn of_run(report: &Report, verdict: &Assessment) -> String {
 }
 
 fn of_list(result: &LoadResult, verdict: &Assessment) -> String {
+    // Requests arrive at random, so a step may have none. That says nothing about the cluster.
+    let first_missed = result.steps.iter().find(|step| !step.passed);
+    if let Some(empty) = first_missed.filter(|step| step.missed.as_deref() == Some(NO_REQUESTS)) {
+        return format!("No result at {}/s, because {NO_REQUESTS}; increase --duration", grouped(empty.rate));
+    }
     let (met, missed) = match verdict.targets.text() {
         Some(targets) => (format!("The targets ({targets}) were met"), "they were missed"),
         None => ("Every request was ordered".to_owned(), "requests were lost"),
@@ -192,5 +197,14 @@ mod tests {
             let text = said(steps, best, ceiling);
             assert!(text.starts_with(begins) && text.ends_with(ends), "{text}");
         }
+    }
+
+    #[test]
+    fn a_step_without_requests_is_not_blamed_on_the_cluster() {
+        let empty = Step::of(10.0, StepKind::Listed, &Report::default(), Some(NO_REQUESTS.to_owned()));
+        let result = LoadResult { steps: vec![empty], ..LoadResult::default() };
+        let targets = Targets::new(None, None, None, Some(Span::secs(1)));
+        let text = headline(&result, &Assessment::of(&result, Course::default(), targets, Ids::of(true, 1)));
+        assert!(text.starts_with("No result at 10/s, because no request"), "{text}");
     }
 }

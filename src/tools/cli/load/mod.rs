@@ -142,7 +142,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let instances = (last_instance != first_instance).then_some((first_instance, last_instance));
     // `--server N` is the way to test while another server is down, and an interrupted run should end at once.
     if args.server == Choice::Spread && !stop.is_set() {
-        roll_call::mark_missing(&mut conditions, &connector, last_instance);
+        roll_call::ask_unused(&mut conditions, &connector, last_instance);
     }
     let course = Course { conditions, interrupted: stop.is_set() || failure.is_some(), instances };
     let mut verdict = Assessment::of(&result, course, targets, ids);

@@ -4,6 +4,11 @@ use ordain_hist::percentiles::{Percentiles, grouped};
 use ordain_workload::load::report::Report;
 use serde::Serialize;
 
+/// A step needs about so many requests, even for its median.
+pub(super) const STEP_REQUESTS_MIN: f64 = 10.0;
+/// Why a run or a step without requests has not passed.
+pub(super) const NO_REQUESTS: &str = "no request was offered in the measured time";
+
 /// The result of a run, a list of rates, or a search.
 #[derive(Debug, Default)]
 pub struct LoadResult {

@@ -12,8 +12,8 @@ use ordain_workload::load::conditions::{Conditions, Participation};
 /// How long a server may take to answer. Only a silent server makes the load wait so long.
 const TIMEOUT: Span = Span::secs(2);
 
-/// Asks the servers that the load has not used, and marks each as missing unless it answers as a part of `instance`.
-pub(super) fn mark_missing(conditions: &mut Conditions, connector: &Connector, instance: Instance) {
+/// Asks the servers that the load has not used. Each is up if it answers as a part of `instance`, or else missing.
+pub(super) fn ask_unused(conditions: &mut Conditions, connector: &Connector, instance: Instance) {
     let servers = (0..).map_while(ServerId::from_index).zip(&conditions.servers);
     let unused: Vec<ServerId> =
         servers.filter(|(_, server)| server.state == Participation::NotAsked).map(|(id, _)| id).collect();
@@ -29,8 +29,7 @@ pub(super) fn mark_missing(conditions: &mut Conditions, connector: &Connector, i
         drop(reader.ask_all(&mut reports, TIMEOUT, have_all_answered));
     }
     for server in unused {
-        if !reports.heard().any(|report| report == (server, instance)) {
-            conditions.servers[server.index()].state = Participation::Missing;
-        }
+        let is_up = reports.heard().any(|report| report == (server, instance));
+        conditions.servers[server.index()].state = if is_up { Participation::Up } else { Participation::Missing };
     }
 }

@@ -16,6 +16,8 @@ use ordain_workload::load::Phase;
 use ordain_workload::load::report::{float, seconds};
 use ordain_workload::load::workload::Workload;
 
+use super::results::STEP_REQUESTS_MIN;
+
 /// First rate tried.
 const FIRST: f64 = 10_000.0;
 /// The same for the user's service. It applies each call however late, so a step far above its capacity would leave a
@@ -37,6 +39,8 @@ const WARMUP_LONG: f64 = 0.1;
 const SHORT_MIN: f64 = 0.1;
 /// A step has at least about this many requests, since fewer have no 99th percentile.
 const REQUESTS_MIN: f64 = 125.0;
+/// A step also waits for its last answers, so it may take this factor longer than planned.
+const OVERRUN: f64 = 1.05;
 /// The share of the time that is kept for a curve, and the rates of its steps as shares of the result.
 const CURVE: f64 = 0.2;
 const CURVE_RATES: [f64; 4] = [0.15, 0.35, 0.55, 0.75];
@@ -83,13 +87,26 @@ pub(super) fn curve(tried: &[Tried], whole: Span, left: Span) -> Vec<Phase> {
     let Some(top) = confirmed(tried).or(Bounds::of_short_steps(tried).passed) else { return Vec::new() };
     let length = (seconds(left) / float(CURVE_RATES.len() as u64)).min(seconds(whole) * LONG);
     let rates = CURVE_RATES.into_iter().map(|share| (top * share).ceil());
-    // A step needs a few requests even for its median.
-    rates.filter(|rate| rate * length >= 10.0).map(|rate| phase(rate, length, WARMUP_SHORT)).collect()
+    rates.filter(|rate| rate * length >= STEP_REQUESTS_MIN).map(|rate| phase(rate, length, WARMUP_SHORT)).collect()
 }
 
 /// The result so far.
 pub(super) fn confirmed(tried: &[Tried]) -> Option<f64> {
     Bounds::of_long_steps(tried).passed
+}
+
+/// Whether the `whole` time suffices to confirm a rate, at least if every step passes.
+pub(super) fn can_confirm(scope: Scope, whole: Span) -> bool {
+    let mut tried = Vec::new();
+    let mut left = seconds(whole);
+    while let Some((Phase { rate, warmup, duration }, confirms)) = next(scope, &tried, whole, span(left)) {
+        if confirms {
+            return true;
+        }
+        tried.push(Tried { rate, confirms, passed: true, ordered: rate });
+        left = (left - OVERRUN * (seconds(warmup) + seconds(duration))).max(0.0);
+    }
+    false
 }
 
 /// The step after those `tried`, and whether it is a long one; `None` if the search is over. It fits into what is

@@ -43,13 +43,19 @@ impl Search {
         if self.wants_curve { search::time_before_curve(self.whole) } else { self.whole }
     }
 
-    /// Checks that there is time for the first step.
+    /// Checks that there is time for a result, which takes a short step and a long one.
     pub(super) fn check(self) -> Result<(), Error> {
-        if search::next(self.scope, &[], self.time(), self.time()).is_some() {
+        let suffices = |whole| search::can_confirm(self.scope, Self { whole, ..self }.time());
+        if suffices(self.whole) {
             return Ok(());
         }
+        let up_to = self.ceiling.map(|rate| format!(" up to --max-rate {rate}")).unwrap_or_default();
+        // A day is enough for the lowest ceiling.
+        let needed_s = (1..=86_400).find(|whole_s| suffices(Span::secs(*whole_s)));
+        let longer = needed_s.map_or_else(|| "a longer one".to_owned(), |s| format!("--duration {s}s or more"));
         Err(Error::usage(format!(
-            "--duration {} is too short for a search, whose steps need over 100 requests each; give a longer one",
+            "--duration {} is too short for a search{up_to}, which needs at least two steps of over 100 requests each; \
+             give {longer}",
             exact(self.whole)
         )))
     }
@@ -220,4 +226,25 @@ fn run_until_lost(
     bar.clear();
     report.cpu_seconds = cpu_after_warmup.map(|before| processes.since(&before)).unwrap_or_default();
     Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(ceiling: Option<f64>, whole: Span, wants_curve: bool) -> Result<(), String> {
+        let search = Search { scope: Scope::new(None, ceiling), ceiling, whole, wants_curve };
+        search.check().map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_search_without_time_for_a_long_step_is_refused_with_a_duration_that_suffices() {
+        let error = check(Some(30.0), Span::secs(10), true).unwrap_err();
+        assert!(error.contains("up to --max-rate 30,") && error.ends_with("--duration 11s or more"), "{error}");
+        assert_eq!(check(Some(30.0), Span::secs(11), true), Ok(()));
+        assert_eq!(check(Some(30.0), Span::secs(10), false), Ok(()));
+
+        let error = check(None, Span::millis(150), false).unwrap_err();
+        assert!(!error.contains("--max-rate") && error.ends_with("--duration 1s or more"), "{error}");
+    }
 }

@@ -14,7 +14,7 @@ use ordain_workload::load::Progress;
 use ordain_workload::load::report::{Report, float, micros, seconds};
 use serde::{Serialize, Serializer};
 
-use super::results::{LoadResult, Step, StepKind, never_sent, refused_counts};
+use super::results::{LoadResult, NO_REQUESTS, Step, StepKind, never_sent, refused_counts};
 
 /// A share of the offered requests, in percent.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -139,6 +139,9 @@ impl Targets {
 
     /// Why a step of a search or of a list missed the targets, if it did.
     pub(super) fn step(&self, report: &Report, duration: Span) -> Option<String> {
+        if report.offered == 0 {
+            return Some(NO_REQUESTS.to_owned());
+        }
         if self.text().is_none() {
             return is_missed(Share(100.0), report).then(|| shortfall(report));
         }
@@ -226,6 +229,9 @@ fn is_missed(share: Share, report: &Report) -> bool {
 /// What became of the requests that were not ordered.
 fn shortfall(report: &Report) -> String {
     let Report { offered, ordered, unanswered, .. } = report;
+    if *offered == 0 {
+        return NO_REQUESTS.to_owned();
+    }
     let [offered, ordered] = [offered, ordered].map(grouped);
     let mut parts = Vec::new();
     parts.extend(refused_counts(report));
@@ -299,5 +305,14 @@ mod tests {
         assert_eq!(targets.step(&report, Span::secs(1)).unwrap(), "p99.9 is 40.0 ms, above the target of 20 ms");
         let lenient = Targets::new(None, Some(Span::secs(1)), Some(Share(50.0)), None);
         assert_eq!([10, 11].map(|failed| lenient.is_lost(failed, 10_000.0)), [false, true]);
+    }
+
+    #[test]
+    fn a_step_without_requests_never_passes() {
+        let second = Span::secs(1);
+        for (p99, duration) in [(None, Some(second)), (Some(second), Some(second)), (None, None)] {
+            let missed = Targets::new(p99, None, None, duration).step(&Report::default(), second);
+            assert_eq!(missed.as_deref(), Some(NO_REQUESTS));
+        }
     }
 }

@@ -58,7 +58,7 @@ wrote, at most 0.1 s before it exited.
 If a journal is on, a second table shows how far each disk is behind, and how
 long a sync takes. The state `restarted` means that a server has recovered from
 its journal and is waiting to rejoin. If participants are registered, another
-table shows the eight that have used the most of their quotas.
+table shows up to eight readers: standbys, and those closest to an alert.
 
 --check prints one line, and exits with:
   0   The cluster is healthy, and any one server may be stopped. The line may

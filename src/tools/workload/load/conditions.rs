@@ -50,6 +50,8 @@ pub enum Participation {
     Missing,
     /// The load has sent it too little to tell.
     NotAsked,
+    /// The load has sent it too little to tell, but it has answered a probe after the run.
+    Up,
 }
 
 /// What the load has seen of one server.

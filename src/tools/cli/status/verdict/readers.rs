@@ -3,7 +3,7 @@
 //! **Why by age.** A dead reader may take days to fill its quota, and a standby without a quota never does.
 //! **Not here**: backlogs that are near their quotas ([`crate::status::backlogs`]).
 use ordain_hist::percentiles::grouped;
-use ordain_stats::backlogs::Lag;
+use ordain_stats::backlogs::{Lag, is_standby};
 use ordain_wire::data::votes;
 
 use crate::status::backlogs::fullest;
@@ -14,11 +14,6 @@ use crate::status::units::long;
 const ORDER_LAG_S: f64 = 10.0;
 /// The same for a participant.
 const PARTICIPANT_LAG_S: f64 = 300.0;
-
-/// Only its name tells a standby's cursor from that of another reader of the whole order.
-fn is_standby(lag: &Lag) -> bool {
-    lag.participant.is_none() && ["site", "standby"].iter().any(|prefix| lag.cursor.name().starts_with(prefix))
-}
 
 /// How far a reader is behind, in words; `None` if that is not far.
 fn distance(lag: &Lag) -> Option<String> {
@@ -32,7 +27,7 @@ fn distance(lag: &Lag) -> Option<String> {
 /// The trouble, if standbys are behind.
 pub(super) fn standbys(servers: &[Report]) -> Option<String> {
     let words = |lag: Lag| Some(format!("standby {} is {}", lag.cursor.name(), distance(&lag)?));
-    let behind: Vec<String> = fullest(servers).filter(is_standby).filter_map(words).collect();
+    let behind: Vec<String> = fullest(servers).filter(|lag| is_standby(lag.cursor)).filter_map(words).collect();
     (!behind.is_empty()).then(|| {
         format!(
             "{}, and a failover would lose those transactions. Check that the follower runs, and read its log. If \
@@ -44,7 +39,7 @@ pub(super) fn standbys(servers: &[Report]) -> Option<String> {
 
 /// A warning that names the other reader that is furthest behind.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
-    let behind = fullest(servers).filter(|lag| !is_standby(lag) && distance(lag).is_some());
+    let behind = fullest(servers).filter(|lag| !is_standby(lag.cursor) && distance(lag).is_some());
     let lag = behind.max_by(|one, other| one.age_s.unwrap_or(0.0).total_cmp(&other.age_s.unwrap_or(0.0)))?;
     Some(format!("{} is {}, so check that its reader runs", lag.cursor, distance(&lag)?))
 }
