@@ -35,14 +35,20 @@ def client(cluster, connect):
         yield client
 
 
+def succeeds_at_both_shards(client):
+    with contextlib.suppress(ordain.ShardUnavailableError):
+        client.call_all(uuid.uuid4(), [1, 2], ONE)
+        return True
+    return False
+
+
 def test_with_a_vote_timeout_a_dead_shard_fails_only_the_calls_that_name_it(cluster, connect, client):
     with replica(cluster, connect(), run_sql, vote_timeout=0.5):
         with pytest.raises(ordain.UnavailableError, match=r"shard 2 is unavailable.*Nothing was applied"):
             client.call(uuid.uuid4(), [1, 2], ONE)
         assert client.call(uuid.uuid4(), [1], COUNT) == b"0"
         with partner(cluster):
-            client.call(uuid.uuid4(), [2], b"")
-            client.call_all(uuid.uuid4(), [1, 2], ONE)
+            wait_for("shard 1 has noticed that shard 2 is back", lambda: succeeds_at_both_shards(client))
         assert client.call(uuid.uuid4(), [1], COUNT) == b"1"
 
 
