@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use ordain_archive::Memory;
-use ordain_client::Connector;
+use ordain_client::{Connector, QueryError, RegistryError};
 use ordain_recovery::Error;
-use ordain_recovery::standby::{Event, Stop};
+use ordain_recovery::standby::{Event, Marker, Stop};
 
 use super::disk::Disk;
 use super::follower::{self, Mailbox};
@@ -27,7 +27,16 @@ pub(crate) struct Site {
 impl Site {
     /// The follower's program.
     pub(crate) fn follow(&self, connector: &Connector) -> Result<(), Stop> {
-        follower::run(follower::settings(&Plan::CALM, SIZE), connector, &self.disk, &self.mailbox)
+        loop {
+            let ended = follower::run(follower::settings(&Plan::CALM, SIZE), connector, &self.disk, &self.mailbox);
+            // A follower's first start fails if no server answers, since a mistake is the likelier cause. The operator
+            // then starts it again.
+            let had_no_answer = matches!(ended, Err(Stop::Unreachable(RegistryError::Query(QueryError::Unreachable))));
+            let is_first_start = Marker::read(&self.disk.folder).is_ok_and(|marker| marker.is_none());
+            if !(had_no_answer && is_first_start) {
+                return ended;
+            }
+        }
     }
 
     /// The threads that the follower wants started.

@@ -377,3 +377,13 @@ fn reading_without_a_barrier() {
     }
     assert!(violations.iter().any(|broken| broken.rule == "I55" && broken.what.contains("is stale")));
 }
+
+#[test]
+fn a_standby_that_finds_no_server_at_its_first_start_is_started_again() {
+    assert_passes(Plan { disaster: Disaster::Failover, ..calm_plan(1, 1) }, |world| {
+        world.await_servers()?;
+        world.cluster.cut_power(0);
+        world.cluster.machines[0].boots_at = world.cluster.now + 1_000 * MS;
+        world.start_standby()
+    });
+}
