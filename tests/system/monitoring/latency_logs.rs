@@ -137,6 +137,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
 /// Clients that ask for no timings get their parts logged too, up to a server's last moment. A request that waits in
 /// the socket of a paused server counts from its arrival there.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "how long the server is to be stopped")]
 fn a_servers_log_has_its_clients_and_its_pauses() {
     let mut cluster = Cluster::start_with(1, &[UNLIMITED]);
     let own = cluster.dir().join("state-1/server-1.hlog");
