@@ -18,7 +18,7 @@ fn start_shard(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk) -> Run
 /// Its verdicts make the votes on a call much longer than the call.
 fn start_wordy_shard(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk) -> Running {
     run(open(cluster, shard, name, disk), |account, call| {
-        call.give_verdict(&[7; 300])?;
+        call.give_verdict(&[7; 2_000])?;
         deposit(account, call)
     })
 }
@@ -120,7 +120,7 @@ fn a_dead_replica_that_fills_the_votes_is_named_and_then_dropped() {
     wait_for("the hello", || cursor(&cluster, "votes.dead").filter(|acked| *acked > 0));
     drop(dead);
     let mut client = connect(&cluster, "alice");
-    // These calls fit the quota, and their votes do not.
+    // These calls fit the quota. Their votes do not, even if a long vote has made the replica raise it to 136 KiB.
     for number in 1..=100 {
         client.send(tx_id(number), &BOTH, b"1").unwrap();
     }
