@@ -3,7 +3,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ordain_session::shared::batch::Transaction;
 use ordain_session::shared::decline;
-use ordain_types::NodeId;
+use ordain_types::{NodeId, OrderNo};
 use ordain_wire::data::relay::RESULT_MAX;
 use ordain_wire::data::voting::{REASON_MAX, VerdictsRead};
 
@@ -20,6 +20,7 @@ pub trait Program {
 }
 
 /// What a run of the function is given, besides its transaction.
+#[derive(Clone)]
 pub(crate) struct Setting {
     pub(crate) service: NodeId,
     pub(crate) received: Vec<(NodeId, Received)>,
@@ -55,10 +56,9 @@ pub(crate) fn run(
     program.store().savepoint()?;
     let verdicts = Verdicts::new(service, transaction.parts().map(|(id, _)| id).collect(), received.clone());
     let mut call = Call { participant: service, is_tentative, transaction, received: &received, verdicts };
-    let returned = catch_unwind(AssertUnwindSafe(|| program.run(&mut call))).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-        Err(format!("the function panicked: {}", text.unwrap_or("without a message")).into())
-    });
+    // The panic's message may quote the store's data. Rust has already written it to standard error.
+    let returned = catch_unwind(AssertUnwindSafe(|| program.run(&mut call)))
+        .unwrap_or_else(|_| Err(reason_without_text("a panic", transaction.order).into()));
     let Verdicts { given, read, missing, .. } = call.verdicts;
     let store = program.store();
     let ended = match (returned, missing) {
@@ -90,6 +90,11 @@ fn accept(store: &mut dyn Store, result: Vec<u8>, verdict: Option<Vec<u8>>, keep
         None
     };
     Ok(Run::Succeeded { result, verdict, kept })
+}
+
+/// The reason for an exception whose text only the replica's log may have.
+pub(crate) fn reason_without_text(class: &str, order: OrderNo) -> String {
+    format!("{class} in transaction {order}; the replica's log has the details")
 }
 
 /// As much of a reason as a vote can carry.

@@ -6,8 +6,10 @@ import java.io.InterruptedIOException;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
+import java.net.SocketTimeoutException;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.FileSystemException;
 import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
@@ -21,7 +23,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
-import ordain.internal.PostgresDriver;
+import ordain.internal.Driver;
 
 /** Runs a replica of a service on a JDBC connection. docs/develop/services.md is the guide. */
 public final class Service {
@@ -32,8 +34,9 @@ public final class Service {
     public interface Function {
         /**
          * Returns up to 64,000 bytes; null stands for none. To say no, it throws {@link DeclinedException}. Any other
-         * exception gives its caller {@link ErrorCode#FAILED}. Either way its effects are undone. A replica whose
-         * database fails, or that differs from its peers, stops. Its statements are closed when it ends.
+         * exception, and any attempt to commit, gives its caller {@link ErrorCode#FAILED}. The message of an exception
+         * stays in the replica's log. Either way the call's effects are undone. A replica whose database fails, or that
+         * differs from its peers, stops. The function's statements are closed when it ends.
          */
         byte[] apply(Connection db, Call call) throws Exception;
     }
@@ -50,6 +53,8 @@ public final class Service {
         /** Null for a replica's call. */
         private final ByHand byHand;
         private byte[] given;
+        /** The library's last objection to a verdict. It has no user's data, so the caller may read it. */
+        private OrdainException refusal;
 
         Call(Transaction transaction, long participant, long verdicts, ByHand byHand) {
             this.transaction = transaction;
@@ -163,7 +168,12 @@ public final class Service {
             if (verdicts == 0) {
                 throw OrdainException.argument("this call has ended; use its verdicts only within the function");
             }
-            return Codec.result(ByteBuffer.wrap(Native.verdict(verdicts, request, request.length)));
+            try {
+                return Codec.result(ByteBuffer.wrap(Native.verdict(verdicts, request, request.length)));
+            } catch (OrdainException refused) {
+                refusal = refused;
+                throw refused;
+            }
         }
 
         synchronized void end() {
@@ -344,6 +354,10 @@ public final class Service {
         private static final int APPLY = 5;
         private static final int GOES_ON = 6;
         private static final int STATEMENTS = 7;
+        private static final int FORGET_SCHEMA = 8;
+        // The operations that the drivers' hooks need.
+        private static final int ENDS_TRANSACTION = 74;
+        private static final int DRAW = 75;
         // How a reply begins.
         private static final int RETURNED = 0;
         private static final int THREW = 1;
@@ -356,14 +370,14 @@ public final class Service {
         /** How deep the causes of an exception are searched. */
         private static final int CAUSES_MAX = 100;
 
-        private final Connection db;
+        /** The program's connection, and from {@link #open} on the driver's own behind it. */
+        private Connection db;
         private final Function function;
         /** The connection as the function sees it, and the statements that this run of it has made. */
         private final Connection lent;
         private final List<Statement> statements = new ArrayList<>();
         private boolean isSqlite;
-        /** Null for another database. */
-        private PostgresDriver postgres;
+        private Driver driver;
         private Throwable cause;
         private long loggedOrder;
 
@@ -377,15 +391,14 @@ public final class Service {
 
         void open() throws SQLException {
             db.setAutoCommit(false);
-            String product = db.getMetaData().getDatabaseProductName();
-            isSqlite = product.equals("SQLite");
-            postgres = product.equals("PostgreSQL") ? new PostgresDriver(db) : null;
+            driver = Driver.of(db, text -> Native.run(ENDS_TRANSACTION, new Encoder().text(text).toInput()).getInt() == 1);
+            db = driver.connection();
+            isSqlite = db.getMetaData().getDatabaseProductName().equals("SQLite");
         }
 
-        /** Leaves the driver as it was found. */
         void close() {
-            if (postgres != null) {
-                postgres.close();
+            if (driver != null) {
+                driver.close();
             }
         }
 
@@ -398,15 +411,18 @@ public final class Service {
             String name = method.getName();
             // A rollback with an argument only goes back to a savepoint of the function.
             boolean endsTransaction = args == null && List.of("commit", "rollback", "close").contains(name);
-            if (endsTransaction || name.equals("setAutoCommit")) {
-                throw new IllegalStateException(
-                        "the function must not call " + name + ": the library ends transactions");
+            if (endsTransaction || (name.equals("setAutoCommit") && args[0].equals(true))) {
+                throw driver.refuseCommit();
+            }
+            // The driver may say otherwise during a run.
+            if (name.endsWith("AutoCommit")) {
+                return false;
             }
             try {
                 Object returned = method.invoke(db, args);
                 if (returned instanceof Statement statement) {
                     statements.add(statement);
-                    return postgres == null ? statement : postgres.watch(statement, args);
+                    return driver.watch(statement, args);
                 }
                 return returned;
             } catch (InvocationTargetException thrown) {
@@ -424,7 +440,7 @@ public final class Service {
                 if (cause == null) {
                     cause = fault;
                 }
-                return describe(fault).toBytes();
+                return threw(describe(fault)).toBytes();
             }
         }
 
@@ -451,19 +467,21 @@ public final class Service {
                     return returned().number(Thread.currentThread().isInterrupted() ? 0 : 1);
                 case STATEMENTS:
                     return statementsOfLastRun();
+                case FORGET_SCHEMA:
+                    driver.forgetSchema();
+                    return returned();
                 default:
                     throw new LinkageError("the jar and its native library do not match");
             }
         }
 
         private Encoder statementsOfLastRun() throws SQLException {
-            if (postgres == null) {
-                return returned().number(0).number(0);
-            }
             Encoder reply = returned();
-            reply.number(postgres.hasSeenAll() ? 1 : 0);
-            reply.number(postgres.isTransactionSound() ? 1 : 0);
-            List<String> texts = postgres.texts();
+            reply.number(driver.hasSeenAll() ? 1 : 0);
+            reply.number(driver.isTransactionSound() ? 1 : 0);
+            reply.number(driver.errors().size());
+            driver.errors().forEach(error -> reply.bytes(describe(error).toBytes()));
+            List<String> texts = driver.texts();
             reply.number(texts.size());
             texts.forEach(reply::text);
             return reply;
@@ -478,6 +496,7 @@ public final class Service {
         private Encoder query(String sql) throws SQLException {
             // PostgreSQL's driver keeps the plan of a prepared statement that comes again.
             try (var statement = db.prepareStatement(sql)) {
+                statement.setFetchSize(0);
                 boolean hasRows = statement.execute();
                 if (isSqlite) {
                     return returned().rows(statement.getResultSet());
@@ -497,37 +516,68 @@ public final class Service {
             return new Encoder().number(RETURNED);
         }
 
-        private Encoder apply(Call call, boolean logsFailure) throws SQLException {
-            if (postgres != null) {
-                postgres.beginRun();
+        private static Encoder threw(Encoder exception) {
+            return new Encoder().number(THREW).raw(exception.toBytes());
+        }
+
+        /** The clock and dice of one run of the function. */
+        private static final class Run implements Driver.Run {
+            private final Transaction transaction;
+            private long draws;
+
+            Run(Transaction transaction) {
+                this.transaction = transaction;
             }
+
+            @Override
+            public long tsNs() {
+                return transaction.tsNs();
+            }
+
+            @Override
+            public byte[] draw(int count) {
+                UUID tx = transaction.tx();
+                Encoder input = new Encoder().longNumber(tx.getMostSignificantBits());
+                input.longNumber(tx.getLeastSignificantBits()).longNumber(tsNs()).longNumber(draws++).number(count);
+                return Codec.bytes(Native.run(DRAW, input.toInput()));
+            }
+        }
+
+        private Encoder apply(Call call, boolean logsFailure) throws SQLException {
+            byte[] result = null;
+            Throwable thrown = null;
+            driver.beginRun(new Run(call.transaction()));
             try {
-                byte[] result = function.apply(lent, call);
-                return returned().bytes(Objects.requireNonNullElse(result, new byte[0]));
+                result = function.apply(lent, call);
             } catch (Pause paused) {
-                // The verdicts know that one is missing, so this result is dropped.
-                return returned().bytes(new byte[0]);
-            } catch (DeclinedException declined) {
-                cause = declined;
-                return describe(declined).number(DECLINED).text(declined.getMessage());
-            } catch (Exception | AssertionError | StackOverflowError | OutOfMemoryError thrown) {
-                // A caller's data can cause each of these, such as by the size of an array.
-                if (logsFailure) {
-                    log(call.transaction().order(), thrown);
-                }
-                cause = thrown;
-                return describe(thrown);
+                // The verdicts know that one is missing, so the result is dropped.
+            } catch (Throwable any) {
+                // A caller's data can also cause an `Error`, such as by the size of an array.
+                thrown = any;
             } finally {
                 call.end();
-                if (postgres != null) {
-                    postgres.endRun();
-                }
+                driver.endRun();
                 // An unfinished query would keep SQLite from undoing or committing.
                 while (!statements.isEmpty()) {
                     Statement newest = statements.remove(statements.size() - 1);
                     newest.close();
                 }
             }
+            if (driver.refusal() != null && !(thrown instanceof InterruptedException)) {
+                thrown = driver.refusal();
+            }
+            if (thrown == null) {
+                return returned().bytes(Objects.requireNonNullElse(result, new byte[0]));
+            }
+            cause = thrown;
+            if (thrown instanceof DeclinedException) {
+                return threw(describe(thrown).number(DECLINED).text(thrown.getMessage()));
+            }
+            if (logsFailure) {
+                log(call.transaction().order(), thrown);
+            }
+            boolean isRefusal = thrown == driver.refusal() || thrown == call.refusal;
+            return threw(isRefusal ? new Encoder().text("").text(thrown.getMessage()) : describe(thrown));
         }
 
         private void log(long order, Throwable thrown) throws SQLException {
@@ -538,23 +588,41 @@ public final class Service {
             }
         }
 
-        /** An exception's text, and the errors of the database or the system in its chain. */
+        /** An exception's class and text, and the errors of the database or the system in its chain. */
         private Encoder describe(Throwable thrown) {
-            Encoder reply = new Encoder().number(THREW).text(thrown.toString());
+            Encoder reply = new Encoder().text(thrown.getClass().getName()).text(thrown.toString());
             Throwable link = thrown;
             for (int depth = 0; link != null && depth < CAUSES_MAX; depth++) {
                 if (link instanceof SQLException fault && isSqlite) {
-                    reply.number(SQLITE).number(fault.getErrorCode()).text(fault.getMessage());
+                    reply.number(SQLITE).number(extendedCodeOf(fault)).text(fault.getMessage());
                 } else if (link instanceof SQLException fault) {
                     reply.number(SQL).text(fault.getSQLState()).text(routineOf(fault));
-                } else if (link instanceof InterruptedException || link instanceof InterruptedIOException) {
+                } else if (isInterruption(link)) {
                     reply.number(FATAL);
+                } else if (link instanceof FileSystemException fault) {
+                    // Its message may be just a file's name, which a caller may have chosen.
+                    reply.number(SYSTEM).text(fault.getReason());
                 } else if (link instanceof IOException) {
                     reply.number(SYSTEM).text(link.getMessage());
                 }
                 link = link.getCause();
             }
             return reply;
+        }
+
+        private static boolean isInterruption(Throwable thrown) {
+            return thrown instanceof InterruptedException
+                    || (thrown instanceof InterruptedIOException && !(thrown instanceof SocketTimeoutException));
+        }
+
+        private static int extendedCodeOf(SQLException fault) {
+            try {
+                Object result = fault.getClass().getMethod("getResultCode").invoke(fault);
+                int code = result.getClass().getField("code").getInt(result);
+                return code > 0 ? code : fault.getErrorCode();
+            } catch (ReflectiveOperationException otherException) {
+                return fault.getErrorCode();
+            }
         }
 
         /** Where PostgreSQL has raised an error. Reflection keeps this library free of that driver. */

@@ -94,6 +94,8 @@ fn call_without_object(operation: i32, input: &mut Input<'_>, out: &mut Output) 
             let ticket = outcomes::ticket(input)?;
             out.bytes(ticket.to_string().as_bytes());
         }
+        serve::ENDS_TRANSACTION => serve::ends_transaction(input, out)?,
+        serve::DRAW => serve::draw(input, out)?,
         serve::VERDICT_BY_HAND => serve::verdict_by_hand(input, out)?,
         _ => {
             let object = open(operation, input, out)?;

@@ -1,13 +1,13 @@
 //! Runs a replica for `ordain.Service.Host`, whose method `step` runs statements and the user's function.
 //!
 //! A step's input is a reply as `codec` has it, with the step's number first. It returns 0 and a result, or 1 and an
-//! exception: its text, then its causes. What it throws ends the program's call.
+//! exception: its class, its text and its causes. What it throws ends the program's call.
 use std::path::Path;
 
 use jni_sys::{JNIEnv, jobject, jvalue};
-use ordain_binding::ordain::{NodeId, OrderNo, Span, Transaction};
+use ordain_binding::ordain::{NodeId, OrderNo, Span, Timestamp, Transaction};
 use ordain_binding::serve::{
-    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of, warn,
+    self as sql, Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of, warn,
 };
 use ordain_binding::shared::connector;
 use ordain_binding::{Error, Received, Result, Verdicts};
@@ -23,6 +23,7 @@ const ROLLBACK: u32 = 4;
 const APPLY: u32 = 5;
 const GOES_ON: u32 = 6;
 const STATEMENTS: u32 = 7;
+const FORGET_SCHEMA: u32 = 8;
 /// How a step's reply begins if it has a result.
 const RETURNED: u32 = 0;
 /// The kinds of causes. Any other is fatal.
@@ -35,6 +36,9 @@ const GIVE: u32 = 0;
 /// The operation for the verdicts of a call made by hand, and its mark for a participant that gives none.
 pub(crate) const VERDICT_BY_HAND: i32 = 73;
 const ABSENT: u32 = 1;
+/// The operations that the drivers' hooks need.
+pub(crate) const ENDS_TRANSACTION: i32 = 74;
+pub(crate) const DRAW: i32 = 75;
 
 /// It lives within one native call, on that call's thread.
 pub(crate) struct JavaHost {
@@ -49,7 +53,7 @@ fn request(step: u32) -> Output {
 }
 
 fn fatal(text: impl std::fmt::Display) -> Exception {
-    Exception::new(text, vec![Cause::Fatal])
+    Exception::found(text).fatal()
 }
 
 impl JavaHost {
@@ -161,12 +165,27 @@ pub(crate) fn verdict_by_hand(input: &mut Input<'_>, out: &mut Output) -> Result
     Ok(())
 }
 
+pub(crate) fn ends_transaction(input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    out.u32(sql::ends_transaction(input.text()?).into());
+    Ok(())
+}
+
+/// The input has a call's id and timestamp, how often it has drawn, and how many bytes it wants.
+pub(crate) fn draw(input: &mut Input<'_>, out: &mut Output) -> Result<()> {
+    let (tx, ts, earlier) = (input.tx()?, Timestamp::new(input.u64()?), input.u64()?);
+    let mut bytes = vec![0; input.u32()? as usize];
+    sql::draw(tx, ts, earlier, &mut bytes);
+    out.bytes(&bytes);
+    Ok(())
+}
+
 fn read_participants(input: &mut Input<'_>) -> Result<Vec<NodeId>> {
     let count = input.u32()?;
     (0..count).map(|_| input.participant()).collect()
 }
 
 fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
+    let class = input.text()?;
     let text = input.text()?;
     let mut causes = Vec::new();
     while input.has_more() {
@@ -178,7 +197,7 @@ fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
             _ => Cause::Fatal,
         });
     }
-    Ok(Exception::new(text, causes))
+    Ok(Exception::new(class, text, causes))
 }
 
 /// Each row is its number of columns, then their texts.
@@ -226,8 +245,13 @@ impl Host for JavaHost {
         self.step(request(STATEMENTS), |input| {
             let are_all = input.u32()? == 1;
             let is_transaction_sound = input.u32()? == 1;
-            Ok(Statements::new(read_rows(input)?.concat(), are_all, is_transaction_sound))
+            let errors = (0..input.u32()?).map(|_| read_exception(&mut Input(input.bytes()?))).collect::<Result<_>>()?;
+            Ok(Statements::new(read_rows(input)?.concat(), are_all, is_transaction_sound, errors))
         })
+    }
+
+    fn forget_schema(&mut self) -> Sql<()> {
+        self.step(request(FORGET_SCHEMA), |_| Ok(()))
     }
 
     fn goes_on(&mut self) -> Sql<bool> {

@@ -78,7 +78,7 @@ public final class ConnectionTest {
         try (var db = DriverManager.getConnection(url)) {
             db.createStatement().execute("""
                     CREATE SCHEMA shared; SET search_path = shared;
-                    CREATE TABLE begun (time timestamptz, id int UNIQUE,
+                    CREATE TABLE begun (bookmark text, id int UNIQUE,
                         parent int REFERENCES begun (id) DEFERRABLE INITIALLY DEFERRED)""");
             var older = db.prepareStatement("SET LOCAL app.tenant = x");
             Service.Function function = (lent, call) -> {
@@ -102,17 +102,17 @@ public final class ConnectionTest {
                 }
                 return null;
             };
-            String plain = "INSERT INTO begun VALUES (now())";
+            String plain = "INSERT INTO begun SELECT bookmark FROM ordain_progress";
             String tenant = "SELECT coalesce(current_setting('app.tenant', true), '')";
             List<String> calls = new ArrayList<>(Collections.nCopies(50, plain));
             List<String> wanted = new ArrayList<>(Collections.nCopies(50, ""));
-            calls.addAll(List.of("INSERT INTO begun VALUES (now(), 1, 2)", "catch", "older", tenant, "batch", tenant));
+            calls.addAll(List.of("INSERT INTO begun VALUES ('', 1, 2)", "catch", "older", tenant, "batch", tenant));
             wanted.addAll(List.of("FAILED", "FAILED", "", "", "", ""));
             List<String> told = inOneGo(client, db, function, calls);
             if (!told.equals(wanted)) {
                 throw new AssertionError(told);
             }
-            var commits = db.createStatement().executeQuery("SELECT count(DISTINCT time), count(*) FROM begun");
+            var commits = db.createStatement().executeQuery("SELECT count(DISTINCT bookmark), count(*) FROM begun");
             commits.next();
             if (commits.getInt(1) >= 50 || commits.getInt(2) != 50) {
                 throw new AssertionError(commits.getInt(2) + " calls have had " + commits.getInt(1) + " commits");

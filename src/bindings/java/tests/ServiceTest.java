@@ -40,7 +40,7 @@ public final class ServiceTest {
                 case "alone" -> call.verdictOf(2);
                 case "disk" -> {
                     if (isDiskFull) {
-                        throw new IllegalStateException(new FileSystemException("No space left on device"));
+                        throw new IllegalStateException(new FileSystemException("log", null, "No space left on device"));
                     }
                 }
                 default -> {
@@ -287,9 +287,9 @@ public final class ServiceTest {
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
-            String[][] failures = {{"throw", "no apples"}, {"null", "NOT NULL"}, {"", "64001"},
-                    {"alone", "not another"}, {"parse", "EOFException"}, {"commit", "must not call commit"},
-                    {"column", "no such column"}, {"memory", "OutOfMemoryError"}, {"rollback", "NOT NULL"}};
+            String[][] failures = {{"throw", "IllegalStateException in transaction"}, {"null", "SQLiteException"}, {"", "64001"},
+                    {"alone", "not another"}, {"parse", "EOFException"}, {"commit", "must not commit"},
+                    {"column", "SQLException"}, {"memory", "OutOfMemoryError"}, {"rollback", "SQLiteException"}};
             for (String[] it : failures) {
                 fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));
             }

@@ -35,5 +35,5 @@ mod _native {
     #[pymodule_export]
     use super::results::{Batch, Place, Reply, SendOutcome, Transaction};
     #[pymodule_export]
-    use super::serve::{_is_about_rows, _serve, Verdicts};
+    use super::serve::{_draw, _ends_transaction, _is_about_rows, _serve, Verdicts};
 }

@@ -211,6 +211,13 @@ pub(crate) struct Transaction {
     bookmark: Bookmark,
 }
 
+impl Transaction {
+    /// What its random numbers are derived from.
+    pub(crate) const fn seed(&self) -> (ordain::TxId, ordain::Timestamp) {
+        (ordain::TxId::new(self.tx), ordain::Timestamp::new(self.ts_ns))
+    }
+}
+
 impl From<&ordain::Transaction<'_>> for Transaction {
     fn from(found: &ordain::Transaction<'_>) -> Self {
         Self {

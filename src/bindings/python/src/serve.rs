@@ -3,11 +3,10 @@ use std::path::PathBuf;
 
 use ordain_binding::ordain::{self, NodeId, OrderNo};
 use ordain_binding::serve::{
-    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, give_verdict, is_about_rows,
+    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, draw, ends_transaction, give_verdict, is_about_rows,
     serve, verdict_of, warn,
 };
 use ordain_binding::{Error, Received};
-use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyInt, PyString, PyTuple};
@@ -65,7 +64,7 @@ fn shards(together: &[Bound<'_, PyAny>]) -> PyResult<Vec<NodeId>> {
     together.iter().map(|id| number(id, "a shard in together").map(NodeId::new)).collect()
 }
 
-/// The classes of `ordain._database`.
+/// The classes of `ordain._faults`.
 #[derive(FromPyObject)]
 enum PyCause {
     Sql { state: String, routine: String },
@@ -82,6 +81,16 @@ impl From<PyCause> for Cause {
             PyCause::System { strerror } => Self::System(strerror),
             PyCause::Declined { decline } => Self::Declined(decline),
         }
+    }
+}
+
+/// An exception's class, text and causes.
+#[derive(FromPyObject)]
+struct Description(String, String, Vec<PyCause>);
+
+impl From<Description> for Exception {
+    fn from(Description(class, text, causes): Description) -> Self {
+        Self::new(&class, text, causes.into_iter().map(Cause::from).collect())
     }
 }
 
@@ -105,7 +114,7 @@ impl PyHost {
                 Ok(exception) => return Err(exception),
                 Err(exit) => exit,
             };
-            let exception = Exception::new(&exit, vec![Cause::Fatal]);
+            let exception = Exception::found(&exit).fatal();
             // The rollback that follows may be interrupted too. The first exception is the reason.
             if self.exit.is_none() {
                 self.exit = Some(exit);
@@ -117,11 +126,8 @@ impl PyHost {
 
 /// The error is what ends the program.
 fn describe(host: &Bound<'_, PyAny>, raised: PyErr) -> PyResult<Exception> {
-    if !raised.is_instance_of::<PyException>(host.py()) {
-        return Err(raised);
-    }
-    let (text, causes): (String, Vec<PyCause>) = host.call_method1("describe", (raised,))?.extract()?;
-    Ok(Exception::new(text, causes.into_iter().map(Cause::from).collect()))
+    let described: Option<Description> = host.call_method1("describe", (raised.clone_ref(host.py()),))?.extract()?;
+    described.map(Exception::from).ok_or(raised)
 }
 
 fn parameters<'py>(py: Python<'py>, statement: &Statement) -> PyResult<Bound<'py, PyTuple>> {
@@ -190,9 +196,9 @@ impl Host for PyHost {
     }
 
     fn statements(&mut self) -> Sql<Statements> {
-        let (texts, are_all, is_sound) =
+        let (texts, are_all, is_sound, errors): (_, _, _, Vec<Description>) =
             self.call(|host| host.call_method0(intern!(host.py(), "statements"))?.extract())?;
-        Ok(Statements::new(texts, are_all, is_sound))
+        Ok(Statements::new(texts, are_all, is_sound, errors.into_iter().map(Exception::from).collect()))
     }
 
     fn allow_prepared(&mut self, is_allowed: bool) -> Sql<()> {
@@ -201,13 +207,31 @@ impl Host for PyHost {
 
     fn goes_on(&mut self) -> Sql<bool> {
         // `blocking` raises what the signal's handler has raised.
-        check_signals().map_err(|interrupted| Exception::new(interrupted, vec![Cause::Fatal]))?;
+        check_signals().map_err(|interrupted| Exception::found(interrupted).fatal())?;
         self.call(|host| host.call_method0(intern!(host.py(), "goes_on"))?.extract())
     }
 
     fn warn(&mut self, text: &str) {
         warn(text);
     }
+}
+
+#[pyfunction]
+pub(crate) fn _draw<'py>(
+    transaction: &Bound<'py, Transaction>,
+    earlier: u64,
+    count: usize,
+) -> PyResult<Bound<'py, PyBytes>> {
+    let (tx, ts) = transaction.get().seed();
+    PyBytes::new_with(transaction.py(), count, |bytes| {
+        draw(tx, ts, earlier, bytes);
+        Ok(())
+    })
+}
+
+#[pyfunction]
+pub(crate) fn _ends_transaction(text: &str) -> bool {
+    ends_transaction(text)
 }
 
 #[pyfunction]

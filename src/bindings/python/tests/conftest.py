@@ -96,22 +96,33 @@ def run_sql(db, call):
     return str(db.fetchall()[0][0]).encode() if db.description else b""
 
 
+def log_of(caplog, order):
+    """What the replica has logged about a transaction, with any traceback."""
+    about = re.compile(rf"\btransaction {order}\b")
+    return "\n".join(caplog.handler.format(record) for record in caplog.records if about.search(record.getMessage()))
+
+
 @pytest.fixture
-def batch(cluster, connect):
-    """Orders calls, and then starts a replica. Each step is the call's statements, and a pattern for its answer."""
+def batch(cluster, connect, caplog):
+    """Orders calls, and then starts a replica. Each step is the call's statements, and a pattern for its answer.
+
+    The answer of a failed call is followed by what the replica has logged about it.
+    """
 
     def batch(*steps, db=None, function=run_sql, **options):
         requests = [(uuid.uuid4(), [1], statements.encode()) for statements, _ in steps]
-        for request in requests:
-            client.send(*request)
+        orders = [client.send(*request).order for request in requests]
+        answers = []
         with replica(cluster, db or connect(), function, **options) as served:
-            for request, (statements, pattern) in zip(requests, steps, strict=True):
+            for request in requests:
                 try:
-                    told = client.call(*request).decode()
+                    answers.append(client.call(*request).decode())
                 except ordain.FailedError as error:
-                    told = f"failed: {error}"
-                assert re.fullmatch(pattern, told, re.DOTALL | re.IGNORECASE), statements
+                    answers.append(error)
         assert served.result() is None
+        for (statements, pattern), order, answer in zip(steps, orders, answers, strict=True):
+            told = answer if isinstance(answer, str) else f"failed: {answer}\n{log_of(caplog, order)}"
+            assert re.fullmatch(pattern, told, re.DOTALL | re.IGNORECASE), statements
 
     with ordain.Client(*cluster.address, timeout=30) as client:
         yield batch

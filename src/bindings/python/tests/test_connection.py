@@ -251,8 +251,9 @@ def test_a_sequence_that_another_connection_moves_is_set_back_unless_it_has_numb
     other = connect()
     with replica(cluster, connect(), run_sql):
         assert call(f"{NUMBERED} & {DRAW}") == "1"
-        crash_after(other, DRAW)
-        assert call(DRAW) == "2"
+        for number in "23":
+            crash_after(other, DRAW)
+            assert call(DRAW) == number
         wait_for("the replica warns", lambda: "another connection has moved" in caplog.text)
         other.execute("ALTER SEQUENCE numbered_id_seq RESTART 10")
         other.commit()
@@ -281,10 +282,7 @@ def test_a_lost_connection_is_not_blamed_on_the_function(cluster, connect, caplo
             assert client.call(*request) == b"1"
 
 
-def test_a_connection_whose_commits_are_not_synced_gets_a_warning(batch, connect, caplog):
-    batch(("SELECT 1", "1"))
-    assert "synchronous_commit" not in caplog.text
+def test_commits_are_synced_whatever_the_connection_says(batch, connect):
     db = connect()
     db.execute("SET synchronous_commit = off")
-    batch(("SELECT 1", "1"), db=db)
-    assert "`synchronous_commit = off`, so a crash of the database can lose calls" in caplog.text
+    batch(("SHOW synchronous_commit", "on"), db=db)

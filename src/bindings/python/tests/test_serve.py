@@ -60,8 +60,8 @@ def count(db, call):
 
 def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, connect):
     failures = {
-        "raise": "no apples",
-        "constraint": "(?i)not.null",
+        "raise": "ValueError",
+        "constraint": "IntegrityError|NotNullViolation",
         "long": "64001 bytes; at most 64000",
         "text": "not str",
         "alone": "another",
@@ -69,7 +69,7 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
         "date": "OSError",
         "parse": "BadGzipFile",
         "open": "UnprintableError",
-        "driver": "decode|does not exist",
+        "driver": "OperationalError|UndefinedColumn",
     }
     ids, token = {data: uuid.uuid4() for data in ["first", *failures, "last"]}, None
     for _ in range(2):
@@ -88,7 +88,7 @@ def test_failures_are_undone_and_results_outlast_caller_and_replica(cluster, con
     "fault",
     [
         sqlite3.OperationalError("database or disk is full"),
-        OSError(errno.EIO, os.strerror(errno.EIO)),
+        OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)),
         KeyboardInterrupt(),
     ],
 )
@@ -143,19 +143,14 @@ def test_a_call_that_another_process_has_stored_is_not_taken_for_a_repeat(cluste
             assert client.call(uuid.uuid4(), [1], b"x") == b"3"
 
 
-def test_a_database_of_another_participant_or_with_a_commit_of_the_function_is_refused(cluster, connect):
-    def commits(db, call):
-        count(db, call)
-        db.connection.commit()
-
-    with ordain.Client(*cluster.address, timeout=60) as client:
-        client.send(uuid.uuid4(), [1], b"x")
-    for words in "must not commit", "has committed":
-        with pytest.raises(ordain.StoreError, match=words):
-            ordain.serve(*cluster.address, 1, connect(), commits, replica="a")
+def test_a_database_of_another_participant_or_with_a_commit_amid_a_call_is_refused(cluster, connect, batch):
+    batch(("SELECT 1", "1"))
     with pytest.raises(ordain.InvalidArgumentError, match="belongs to participant 1;"):
         ordain.serve(*cluster.address, 2, connect(), count, replica="a")
-    assert connect().execute("SELECT count(*) FROM seen").fetchone() == (1,)
+    # A function that committed under an earlier release has left this.
+    connect(autocommit=True).execute("UPDATE ordain_progress SET bookmark = 'open ' || bookmark")
+    with pytest.raises(ordain.StoreError, match="has committed"):
+        ordain.serve(*cluster.address, 1, connect(), count, replica="a")
 
 
 def test_ctrl_c_in_the_shell_prints_the_command_that_gets_the_result(cluster, connect):
@@ -252,11 +247,11 @@ def test_a_call_that_hangs_is_named_on_standard_error(cluster, capfd):
         while "ordain participant fail 7 1" not in printed and time.monotonic() < deadline:
             time.sleep(0.1)
             printed += capfd.readouterr().err
-        raise SystemExit(printed)
+        raise KeyboardInterrupt(printed)
 
     with ordain.Client(*cluster.address) as client:
         client.send(uuid.uuid4(), [7], b"")
-    with contextlib.closing(sqlite3.connect(":memory:")) as db, pytest.raises(SystemExit, match="participant fail 7 1"):
+    with contextlib.closing(sqlite3.connect(":memory:")) as db, pytest.raises(KeyboardInterrupt, match="fail 7 1"):
         ordain.serve(*cluster.address, 7, db, hang, replica="a")
 
 

@@ -159,12 +159,9 @@ def test_no_batch_runs_again_that_drew_from_a_sequence_which_cannot_be_set_back(
 
 
 @on_postgres
-def test_a_commit_of_the_function_is_found_during_a_streak(cluster, connect):
-    with ordain.Client(*cluster.address, timeout=120, in_order=True) as client:
-        for sent in client.send_many((uuid.uuid4(), [1], data) for data in [*[b"SELECT 1"] * STREAK, b"COMMIT"]):
-            sent.result()
-    with pytest.raises(ordain.StoreError, match="must not commit"):
-        ordain.serve(*cluster.address, 1, connect(), run_sql, replica="a")
+def test_a_commit_of_the_function_fails_its_call_during_a_streak(cluster, connect):
+    calls = [*["INSERT INTO seen VALUES (1)"] * STREAK, "DELETE FROM seen & COMMIT", "SELECT count(*) FROM seen"]
+    assert answers(cluster, connect(), run_sql, calls) == [*[""] * STREAK, "failed", str(STREAK)]
 
 
 @pytest.mark.parametrize(("declines_every", "lost_max"), [(3, 0), (300, 1)])

@@ -1,6 +1,5 @@
 """Each call behaves as a database transaction of its own, however a replica batches them."""
 
-import re
 import sqlite3
 import uuid
 
@@ -37,7 +36,7 @@ def test_a_deferred_key_fails_the_call_at_all_shards(cluster, connect):
         ordain.Client(*cluster.address, timeout=30) as client,
     ):
         client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (1, 1)")
-        with pytest.raises(ordain.FailedError, match=r"(?i)foreign key"):
+        with pytest.raises(ordain.FailedError, match="FOREIGN KEY|ForeignKeyViolation"):
             client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (5, 6)")
         for shard in 1, 2:
             assert client.call(uuid.uuid4(), [shard], b"SELECT count(*) FROM child") == b"1"
@@ -81,18 +80,20 @@ def test_a_failure_after_many_successes_loses_no_other_call(cluster, connect, co
 
 
 @on_sqlite
-def test_a_commit_of_the_function_is_found_after_many_successes(cluster, connect):
+def test_a_commit_of_the_function_fails_its_call_after_many_successes(cluster, connect):
     with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_sql) as served:
         for reply in client.call_many((uuid.uuid4(), [1], ONE.encode()) for _ in range(400)):
             reply.result()
-        client.send(uuid.uuid4(), [1], b"COMMIT")
-        assert "must not commit" in str(served.exception(60))
+        with pytest.raises(ordain.FailedError, match="must not commit"):
+            client.call(uuid.uuid4(), [1], f"{ONE} & COMMIT".encode())
+        assert client.call(uuid.uuid4(), [1], COUNT.encode()) == b"400"
+    assert served.result() is None
 
 
 @on_sqlite
 def test_the_largest_id_is_not_taken_for_a_full_disk(batch):
     table = ("CREATE TABLE numbered (id INTEGER PRIMARY KEY AUTOINCREMENT)", "")
-    batch(table, (f"INSERT INTO numbered VALUES ({2**63 - 1})", ""), (DRAW, "failed.*full"), (ONE, ""), (COUNT, "1"))
+    batch(table, (f"INSERT INTO numbered VALUES ({2**63 - 1})", ""), (DRAW, "failed.*full.*"), (ONE, ""), (COUNT, "1"))
 
 
 @on_sqlite
@@ -151,10 +152,10 @@ def test_calls_share_a_commit_only_if_all_their_statements_are_seen(batch, conne
             older.execute("SET LOCAL app.tenant = x")
         return run_sql(cursor, call)
 
-    db.execute("CREATE TABLE begun (time timestamptz)")
-    plain = [("INSERT INTO begun VALUES (now())", "")] * 50
+    db.execute("CREATE TABLE begun (bookmark text)")
+    plain = [("INSERT INTO begun SELECT bookmark FROM ordain_progress", "")] * 50
     batch(*plain, ("SELECT 1", "1"), (TENANT, ""), db=db, function=function)
-    assert db.execute("SELECT count(DISTINCT time) FROM begun").fetchone()[0] < len(plain)
+    assert db.execute("SELECT count(DISTINCT bookmark) FROM begun").fetchone()[0] < len(plain)
     assert db.cursor_factory is psycopg.Cursor
 
 
@@ -179,22 +180,11 @@ def test_any_code_that_the_application_raises_fails_only_its_call(batch):
     batch(*((f"DO $$BEGIN RAISE 'no' USING ERRCODE = '{code}'; END$$", "failed.*no.*") for code in codes))
 
 
-@on_postgres
-def test_the_options_of_a_connection_do_not_matter(batch, postgres):
-    options = {"client_encoding": "SQL_ASCII", "prepare_threshold": 0, "row_factory": psycopg.rows.namedtuple_row}
-    for step in (NUMBERED, ""), (DRAW, "1"):
-        with psycopg.connect(postgres, **options) as db:
-            db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
-            batch(step, ("SHOW transaction_isolation", "b'serializable'"), db=db)
-
-
-def test_a_migration_that_cannot_be_deterministic_is_named(cluster, connect, caplog):
+def test_a_temporary_table_with_rows_is_named(cluster, connect, caplog):
     db = connect()
     db.execute("CREATE TEMP TABLE work AS SELECT 1")
-    with ordain.Client(*cluster.address, timeout=30) as client, replica(cluster, db, run_sql):
-        client.call(uuid.uuid4(), [1], b"CREATE TABLE users (created TIMESTAMP DEFAULT CURRENT_TIMESTAMP)")
+    with replica(cluster, db, run_sql):
         wait_for("the table is named", lambda: "temporary table `work`" in caplog.text)
-        wait_for("the default is named", lambda: re.search(r"`users.*CURRENT_TIMESTAMP", caplog.text))
 
 
 def test_a_database_that_refuses_writes_fails_no_call(cluster, connect, batch):

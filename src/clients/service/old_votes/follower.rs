@@ -389,7 +389,7 @@ impl Follower {
             Run::Lacks(participant) => return Err(Stop::VerdictGone(call.order, participant)),
             Run::Declined(reason) if together.is_empty() || !must_succeed => Err(reason),
             Run::Declined(reason) => return Err(differs(reason)),
-            Run::Raised(reason) if must_succeed => return Err(differs(reason)),
+            Run::Raised(reason) if must_succeed && has_raised_before => return Err(differs(reason)),
             // No vote confirms this failure. It counts on a second run, first in its batch, in a store that can write.
             Run::Raised(reason) if has_raised_before => {
                 program.store().test_write()?;

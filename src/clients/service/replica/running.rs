@@ -68,6 +68,12 @@ fn yes(
     }
 }
 
+/// A store that cannot write stops the replica, instead of failing the call.
+fn test_write(store: &mut dyn Store) -> Result<(), StoreError> {
+    mutate!(TestWrite => return Ok(()));
+    store.test_write()
+}
+
 impl ServiceReplica {
     pub(super) fn run_next(&mut self, now: LocalTime, program: &mut dyn Program) -> Result<(), Stop> {
         let index = self.batch.tried.len();
@@ -99,8 +105,33 @@ impl ServiceReplica {
         run(program, self.calls[index].transaction(), setting)
     }
 
+    /// R-EVIDENCE: runs a call that has just failed once more, alone in its batch. The failure may have come from the
+    /// calls before it, from the age of the store's connection, or by chance. `None` if the batch ends before the call.
+    fn run_again_alone(
+        &mut self,
+        index: usize,
+        reason: &str,
+        setting: Setting,
+        program: &mut dyn Program,
+    ) -> Result<Option<(Run, VerdictsRead)>, StoreError> {
+        self.batch.cut_at(index.max(1));
+        if index > 0 {
+            return Ok(None);
+        }
+        mutate!(RunAgainBeforeDoubt => return Ok(Some((Run::Raised(reason.to_owned()), VerdictsRead::default()))));
+        let (run, read) = self.run_function(0, Setting { is_tentative: false, ..setting }, program)?;
+        if matches!(run, Run::Succeeded { .. }) {
+            self.warnings.push(format!(
+                "transaction {} has succeeded at the second attempt. If that happens often, check this replica's host \
+                 and database. The first attempt failed with: {reason}",
+                self.calls[0].order
+            ));
+        }
+        Ok(Some((run, read)))
+    }
+
     const fn setting(&self, received: Vec<(NodeId, Received)>) -> Setting {
-        Setting { service: self.options.service, received, is_tentative: false, keeps_effects: true }
+        Setting { service: self.options.service, received, is_tentative: true, keeps_effects: true }
     }
 
     /// R-FOLLOW: applies a decided call, or stops the replica. `None` if the batch has ended before it instead.
@@ -112,14 +143,19 @@ impl ServiceReplica {
         }
         let is_skipped = self.decisions.is_skipped(position);
         let received = if is_skipped { self.unknown_verdicts(index) } else { self.received(index, Source::Ledger) };
-        let (run, read) = self.run_function(index, self.setting(received), program)?;
+        let setting = self.setting(received);
+        let (mut run, mut read) = self.run_function(index, setting.clone(), program)?;
+        if let Run::Raised(reason) = &run {
+            let Some(second) = self.run_again_alone(index, reason, setting, program)? else { return Ok(None) };
+            (run, read) = second;
+        }
         let call = &self.calls[index];
         let difference = match run {
             Run::Succeeded { result, verdict, kept } => return Ok(Some(yes(call, Ok(result), verdict, read, kept))),
             Run::Declined(reason) if call.is_local || is_skipped => {
                 return Ok(Some(yes(call, Err(reason), None, read, None)));
             }
-            Run::Raised(reason) if is_skipped => return self.on_skipped_call_raised(index, reason, program),
+            Run::Raised(reason) if is_skipped => return self.on_skipped_call_raised(reason, program).map(Some),
             Run::Declined(reason) | Run::Raised(reason) => Difference::Raised(reason),
             Run::Lacks(giver) if is_skipped => return Err(Stop::VerdictGone(call.order, giver)),
             Run::Lacks(_) => Difference::OtherVerdicts,
@@ -139,25 +175,16 @@ impl ServiceReplica {
 
     /// No vote says what became of a call that an earlier release has applied. If it fails here, and that is not this
     /// replica's own fault, it has failed there too.
-    fn on_skipped_call_raised(
-        &mut self,
-        index: usize,
-        reason: String,
-        program: &mut dyn Program,
-    ) -> Result<Option<Tried>, Stop> {
-        if index > 0 {
-            self.batch.cut_at(index);
-            return Ok(None);
-        }
-        self.rule_out_own_fault(&reason, self.unknown_verdicts(index), program)?;
+    fn on_skipped_call_raised(&mut self, reason: String, program: &mut dyn Program) -> Result<Tried, Stop> {
+        test_write(program.store())?;
         self.batch.roll_back(0, program.store())?;
-        let call = &self.calls[index];
+        let call = &self.calls[0];
         self.warnings.push(format!(
             "transaction {} has failed here ({reason}). An earlier release applied it without a vote, so check that it \
              failed at the other replicas too",
             call.order
         ));
-        Ok(Some(yes(call, Err(reason), None, VerdictsRead::default(), None)))
+        Ok(yes(call, Err(reason), None, VerdictsRead::default(), None))
     }
 
     fn unknown_verdicts(&self, index: usize) -> Vec<(NodeId, Received)> {
@@ -185,7 +212,7 @@ impl ServiceReplica {
         );
         let peer = peer.clone();
         let received = self.received(index, Source::Ledger);
-        let setting = Setting { is_tentative: true, keeps_effects: false, ..self.setting(received) };
+        let setting = Setting { keeps_effects: false, ..self.setting(received) };
         if let (Run::Succeeded { .. }, _) = self.run_function(index, setting, program)? {
             self.warnings.push(text);
             self.voting.on_overruled(peer);
@@ -208,8 +235,15 @@ impl ServiceReplica {
         }
         let received = self.received(index, self.source_for(index));
         let keeps_effects = expected_no == ExpectedNo::None;
-        let setting = Setting { is_tentative: true, keeps_effects, ..self.setting(received) };
-        let (run, read) = self.run_function(index, setting, program)?;
+        let setting = Setting { keeps_effects, ..self.setting(received) };
+        let (mut run, mut read) = self.run_function(index, setting.clone(), program)?;
+        if let Run::Raised(reason) = &run {
+            mutate!(DoubtFirst => return Ok(Some(Tried::without_effects(Said::No(reason.clone()), read))));
+            if index > 0 || self.has_read_only_the_ledger(index, read) {
+                let Some(second) = self.run_again_alone(index, reason, setting, program)? else { return Ok(None) };
+                (run, read) = second;
+            }
+        }
         let call = &self.calls[index];
         Ok(Some(match run {
             Run::Succeeded { result, verdict, kept } => yes(call, Ok(result), verdict, read, kept),
@@ -223,7 +257,7 @@ impl ServiceReplica {
                 return Err(Stop::VerdictGone(call.order, giver));
             }
             Run::Lacks(_) => Tried::without_effects(Said::Missing, read),
-            Run::Raised(reason) => return self.on_raised(index, reason, read, now, program),
+            Run::Raised(reason) => return self.on_raised(reason, read, now, program),
         }))
     }
 
@@ -231,57 +265,30 @@ impl ServiceReplica {
     /// ledger does not check the verdicts behind an abandon, so they must have come from the ledger, not from hints.
     fn may_abandon_declined(&self, index: usize, read: VerdictsRead) -> bool {
         mutate!(AbandonOnDecidedVerdicts => return self.names_absent_shard(index));
-        self.names_absent_shard(index) && self.read_now(index, read, Source::Ledger) == read
+        self.names_absent_shard(index) && self.has_read_only_the_ledger(index, read)
     }
 
-    /// R-DOUBT: an exception counts only on decided state, and with verdicts from the ledger.
+    fn has_read_only_the_ledger(&self, index: usize, read: VerdictsRead) -> bool {
+        self.read_now(index, read, Source::Ledger) == read
+    }
+
+    /// R-DOUBT: an exception counts only in the batch's first call, and with verdicts from the ledger.
     fn on_raised(
         &mut self,
-        index: usize,
         reason: String,
         read: VerdictsRead,
         now: LocalTime,
         program: &mut dyn Program,
     ) -> Result<Option<Tried>, Stop> {
-        mutate!(DoubtFirst => return Ok(Some(Tried::without_effects(Said::No(reason), read))));
-        if index > 0 {
-            self.batch.cut_at(index);
-            return Ok(None);
-        }
-        if self.read_now(index, read, Source::Ledger) != read {
+        if !self.has_read_only_the_ledger(0, read) {
             // The ledger answers this entry with the true verdicts.
-            self.doubts.distrust_hints(self.position_of(index));
-            return Ok(Some(Tried::without_effects(Said::Missing, self.read_now(index, read, Source::Ledger))));
+            self.doubts.distrust_hints(self.position_of(0));
+            return Ok(Some(Tried::without_effects(Said::Missing, self.read_now(0, read, Source::Ledger))));
         }
-        self.rule_out_own_fault(&reason, self.received(index, Source::Ledger), program)?;
+        test_write(program.store())?;
         self.abort_batch(program.store())?;
-        self.doubts.begin(self.position_of(index), reason, read, now);
+        self.doubts.begin(self.position_of(0), reason, read, now);
         Ok(None)
-    }
-
-    /// The batch's first call has failed. Stops the replica if that was by chance, or if its store cannot write.
-    fn rule_out_own_fault(
-        &mut self,
-        reason: &str,
-        received: Vec<(NodeId, Received)>,
-        program: &mut dyn Program,
-    ) -> Result<(), Stop> {
-        let setting = Setting { keeps_effects: false, ..self.setting(received) };
-        let (second_run, _) = self.run_function(0, setting, program)?;
-        mutate!(RunAgainBeforeDoubt => let second_run = Run::Raised(String::new()));
-        let Run::Raised(_) = second_run else {
-            let text = format!(
-                "the service's function failed ({reason}), but a second run of the same call did not fail. The \
-                 function must be deterministic, so the fault is probably local. Check this replica's host and database"
-            );
-            return Err(Stop::Store(text.into()));
-        };
-        let tests_store = true;
-        mutate!(TestWrite => let tests_store = false);
-        if tests_store {
-            program.store().test_write()?;
-        }
-        Ok(())
     }
 
     /// Why an undecided call is to fail without running.

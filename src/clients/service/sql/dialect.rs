@@ -1,7 +1,7 @@
 //! What differs between databases. The default methods are standard SQL, for a database that is not known.
 use ordain_session::shared::batch::Transaction;
 
-use super::faults::Exception;
+use super::faults::{Claim, Exception};
 use super::host::{Host, Row, Sql, Statement};
 use super::tables::{IdSearch, Layout};
 use crate::store::Kept;
@@ -11,11 +11,12 @@ pub(super) const RELEASE: &str = "RELEASE SAVEPOINT ordain_call";
 pub(super) const ROLL_BACK: &str = "ROLLBACK TO SAVEPOINT ordain_call";
 
 /// What follows a run of the function.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Run {
     Counts,
     /// It may have depended on how long the connection has lived. It is undone, and the function runs again.
     Again,
+    /// It fails with this, whatever the function has returned or raised.
+    Fails(Exception),
 }
 
 /// What a check knows of the call's transaction.
@@ -46,6 +47,9 @@ pub(super) trait Dialect {
         Ok(())
     }
 
+    /// Names the tables in which replicas may differ.
+    fn set_local_tables(&mut self, _names: &[String]) {}
+
     /// Warnings about what cannot be deterministic, or cannot be undone.
     fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>>;
 
@@ -65,9 +69,9 @@ pub(super) trait Dialect {
         host.query(&query.inlined())
     }
 
-    /// Whether a constraint or trigger can roll back a whole transaction.
-    fn schema_rolls_back(&mut self, _host: &mut dyn Host) -> Sql<bool> {
-        Ok(false)
+    /// Whether the database bears out an error that a call has met twice. No transaction is open.
+    fn confirms(&mut self, _host: &mut dyn Host, claim: Claim) -> Sql<bool> {
+        Ok(claim != Claim::Damaged)
     }
 
     /// Makes sure of a savepoint, as the last step before the function runs.
@@ -76,7 +80,7 @@ pub(super) trait Dialect {
     }
 
     /// The first step after it.
-    fn after_run(&mut self, _host: &mut dyn Host, _raised: Option<&Exception>) -> Sql<Run> {
+    fn after_run(&mut self, _host: &mut dyn Host, _raised: Option<&Exception>, _kept: usize) -> Sql<Run> {
         Ok(Run::Counts)
     }
 
@@ -116,7 +120,8 @@ pub(super) trait Dialect {
         host.rollback()
     }
 
-    /// Rolls back the whole transaction, which may have ended already.
+    /// Rolls back the whole transaction, which may have ended already, or be amid a run. The next run finds the
+    /// connection as it would be after a restart.
     fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
         host.rollback()
     }
@@ -154,14 +159,6 @@ pub(super) fn misuse(symptom: impl std::fmt::Display) -> Exception {
 
 pub(super) fn rolled_back() -> Exception {
     Exception::found("the function kept running after its transaction was rolled back")
-}
-
-/// The warning for a part of the schema that uses `source`.
-pub(super) fn not_deterministic(place: &str, source: &str) -> String {
-    format!(
-        "{place} uses {source}, which is not deterministic, so replicas may differ. Derive the value from the call \
-         instead, for example from its timestamp or id"
-    )
 }
 
 /// Neither SQLite nor PostgreSQL.

@@ -1,35 +1,41 @@
-//! Exceptions, and the short list of faults that are surely one replica's own.
+//! Exceptions: who may read them, and what they claim about the replica.
 //!
-//! Such a fault stops the replica, even one without peers. Any other exception is a doubt, which the replicas settle by
-//! their votes. So the list need not be complete, but it must have nothing that a caller's data can cause.
+//! No code of an error stops a replica by itself. A call that fails is undone, and runs again alone on a restored
+//! connection. If it fails again, a [`Claim`] only says which evidence to look for. Without evidence the failure is a
+//! doubt, which the replicas settle by their votes.
 use std::fmt;
 
-use crate::store::Failure;
+use ordain_types::OrderNo;
 
-/// A conflict with another connection, a deadlock, a full disk, a lock timeout, an I/O error, and damage to
-/// a table or an index. A lost connection needs no entry, since it also fails the undo.
+use crate::run::reason_without_text;
+
+/// A conflict with another connection, a deadlock, a full disk, a lock timeout, an I/O error, and damage to a table or
+/// an index. A lost connection needs no entry, since it also fails the undo.
 const SQL_STATES: [&str; 7] = ["40001", "40P01", "53100", "55P03", "58030", "XX001", "XX002"];
+/// How the names of PostgreSQL's routines begin in which the application chooses an error's code.
+const RAISING_ROUTINES: [&str; 4] = ["exec_stmt_raise", "PLy_", "plperl_", "pltcl_"];
+const QUERY_CANCELED: &str = "57014";
 /// SQLite's primary codes with their texts, since Python 3.10 gives only the text.
-const SQLITE_ERRORS: [(i32, &str); 5] = [
-    (5, "database is locked"),
-    (10, "disk I/O error"),
-    (11, "database disk image is malformed"),
-    (13, SQLITE_FULL),
-    (14, "unable to open database file"),
+const SQLITE_ERRORS: [(i32, &str, Claim); 5] = [
+    (5, "database is locked", Claim::Proven),
+    (10, "disk I/O error", Claim::Damaged),
+    (11, "database disk image is malformed", Claim::Damaged),
+    (13, "database or disk is full", Claim::Full),
+    (14, "unable to open database file", Claim::Damaged),
 ];
-const SQLITE_FULL: &str = "database or disk is full";
+/// Extended codes: another connection's lock in a shared cache, and a write that a quota or the disk has refused.
+const SQLITE_PROOFS: [i32; 2] = [262, 778];
 /// The system's errors by their texts, since Java gives no number.
-const SYSTEM_ERRORS: [&str; 4] =
-    ["No space left on device", "Disk quota exceeded", "Input/output error", "Too many open files"];
-/// The part of PostgreSQL that runs `RAISE`, for which the application chooses any code.
-const RAISE_ROUTINE: &str = "exec_stmt_raise";
+const FULL_DISK: [&str; 2] = ["No space left on device", "Disk quota exceeded"];
 
 /// What the function or the driver has raised.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Exception {
-    /// Its class and message.
+    /// Its class and message. The message may quote any row, so it is only for the replica's log.
     pub text: String,
+    /// All that a caller may learn of it. `None` if the library has written `text`, which then has no user's data.
+    class: Option<String>,
     /// The errors of the database or the system among it and the exceptions that it wraps.
     pub causes: Vec<Cause>,
 }
@@ -47,7 +53,7 @@ pub enum Cause {
     },
     /// An error of SQLite.
     Sqlite {
-        /// Its code; 0 if unknown.
+        /// Its extended code; 0 if unknown.
         code: i32,
         /// Its message.
         message: String,
@@ -60,57 +66,85 @@ pub enum Cause {
     Declined(String),
 }
 
+/// A fault of this replica that an error reports, from the least certain to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Claim {
+    /// SQLite cannot read a file. It also says that of a caller's file name, or of a wrong command to FTS5.
+    Damaged,
+    /// SQLite has no room. It also says that when `AUTOINCREMENT` has no number left.
+    Full,
+    /// The database or the system has itself seen the fault, such as another connection's lock.
+    Proven,
+}
+
 impl Cause {
-    fn is_local(&self) -> bool {
+    fn claim(&self) -> Option<Claim> {
         match self {
-            Self::Sql { state, routine } => routine != RAISE_ROUTINE && SQL_STATES.contains(&state.as_str()),
-            Self::Sqlite { code: 0, message } => SQLITE_ERRORS.iter().any(|(_, text)| message == text),
+            Self::Sql { state, routine } => {
+                let is_chosen = RAISING_ROUTINES.iter().any(|raising| routine.starts_with(raising));
+                (!is_chosen && SQL_STATES.contains(&state.as_str())).then_some(Claim::Proven)
+            }
+            Self::Sqlite { code, .. } if SQLITE_PROOFS.contains(code) => Some(Claim::Proven),
+            Self::Sqlite { code: 0, message } => SQLITE_ERRORS.iter().find(|it| it.1 == message).map(|it| it.2),
             // The low byte of an extended code is its primary code.
-            Self::Sqlite { code, .. } => SQLITE_ERRORS.iter().any(|(primary, _)| code & 0xff == *primary),
-            // Java may put the system's text in parentheses, after a file's name.
-            Self::System(message) => SYSTEM_ERRORS.iter().any(|text| message.trim_end_matches(')').ends_with(text)),
-            Self::Fatal => true,
-            Self::Declined(_) => false,
+            Self::Sqlite { code, .. } => SQLITE_ERRORS.iter().find(|it| it.0 == code & 0xff).map(|it| it.2),
+            Self::System(message) => {
+                // Java may put the system's text in parentheses, after a file's name.
+                let message = message.trim_end_matches(')');
+                FULL_DISK.iter().any(|text| message.ends_with(text)).then_some(Claim::Proven)
+            }
+            Self::Fatal => Some(Claim::Proven),
+            Self::Declined(_) => None,
         }
     }
 }
 
 impl Exception {
-    /// An exception with these causes.
-    pub fn new(text: impl fmt::Display, causes: Vec<Cause>) -> Self {
-        Self { text: text.to_string(), causes }
+    /// An exception of this class. With an empty class, it is a refusal by the library, whose text a caller may read.
+    pub fn new(class: &str, text: impl fmt::Display, causes: Vec<Cause>) -> Self {
+        Self { text: text.to_string(), class: (!class.is_empty()).then(|| class.to_owned()), causes }
     }
 
     /// What the library has found wrong by itself.
-    pub(super) fn found(text: impl fmt::Display) -> Self {
-        Self::new(text, Vec::new())
+    pub fn found(text: impl fmt::Display) -> Self {
+        Self::new("", text, Vec::new())
     }
 
     /// Makes it stop the replica, whatever it is.
-    pub(super) fn fatal(mut self) -> Self {
+    #[must_use]
+    pub fn fatal(mut self) -> Self {
         self.causes.push(Cause::Fatal);
         self
     }
 
-    pub(super) fn is_of_sqlite(&self) -> bool {
-        self.causes.iter().any(|cause| matches!(cause, Cause::Sqlite { .. }))
+    /// Whether the replica must stop at once, as after Ctrl-C.
+    #[must_use]
+    pub fn is_fatal(&self) -> bool {
+        self.causes.iter().any(|cause| matches!(cause, Cause::Fatal))
     }
 
-    /// SQLite also says that when `AUTOINCREMENT` has no number left.
-    pub(super) fn says_sqlite_is_full(&self) -> bool {
-        let is_full = |cause: &Cause| matches!(cause, Cause::Sqlite { message, .. } if message.contains(SQLITE_FULL));
-        self.is_local() && self.causes.iter().any(is_full)
+    pub(super) fn claim(&self) -> Option<Claim> {
+        self.causes.iter().filter_map(Cause::claim).max()
     }
 
-    /// A query was prepared for other types than it has met now, by the driver or in a stored function.
-    pub(super) fn is_stale_plan(&self) -> bool {
-        let finds_stale_plans =
-            |routine: &str| routine == "RevalidateCachedQuery" || routine.starts_with("plpgsql_param_");
-        self.causes.iter().any(|cause| matches!(cause, Cause::Sql { routine, .. } if finds_stale_plans(routine)))
-    }
-
+    /// Whether it reports a fault of this replica. In a statement of the library, which no caller has chosen, that is
+    /// believed.
     pub(super) fn is_local(&self) -> bool {
-        self.causes.iter().any(Cause::is_local)
+        self.claim().is_some()
+    }
+
+    /// A statement has taken too long, perhaps only because it was waiting for a lock.
+    pub(super) fn is_timeout(&self) -> bool {
+        self.causes.iter().any(|cause| matches!(cause, Cause::Sql { state, .. } if state == QUERY_CANCELED))
+    }
+
+    pub(super) fn decline(&self) -> Option<&str> {
+        self.causes.iter().find_map(|cause| if let Cause::Declined(text) = cause { Some(&**text) } else { None })
+    }
+
+    /// The reason that the caller gets, and that votes and records keep.
+    pub(super) fn reason(&self, order: OrderNo) -> String {
+        self.class.as_ref().map_or_else(|| self.text.clone(), |class| reason_without_text(class, order))
     }
 }
 
@@ -121,21 +155,6 @@ impl fmt::Display for Exception {
 }
 
 impl std::error::Error for Exception {}
-
-impl From<Exception> for Failure {
-    fn from(exception: Exception) -> Self {
-        // Also a function that turns every error of its database into a decline must not hide a full disk.
-        if exception.is_local() {
-            return Self::Store(exception.into());
-        }
-        for cause in exception.causes {
-            if let Cause::Declined(text) = cause {
-                return Self::Declined(text);
-            }
-        }
-        Self::Call(exception.text)
-    }
-}
 
 /// Why a replica cannot start on a connection.
 #[derive(Debug)]
@@ -157,23 +176,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_no_caller_can_cause_is_local() {
+    fn only_what_no_caller_can_cause_is_proven() {
         let sql = |state: &str, routine: &str| Cause::Sql { state: state.into(), routine: routine.into() };
         let sqlite = |code, message: &str| Cause::Sqlite { code, message: message.into() };
         let cases = [
-            (sql("55P03", "ProcessInterrupts"), true),
-            (sql("55P03", RAISE_ROUTINE), false),
-            (sql("45000", ""), false),
-            (sql("42P01", ""), false),
-            (sqlite(778, ""), true),
-            (sqlite(0, "database is locked"), true),
-            (sqlite(1811, "database is locked"), false),
-            (Cause::System("log (No space left on device)".into()), true),
-            (Cause::System("No space left on device (No such file or directory)".into()), false),
-            (Cause::System("Value too large for defined data type".into()), false),
+            (sql("55P03", "ProcessInterrupts"), Some(Claim::Proven)),
+            (sql("55P03", "exec_stmt_raise"), None),
+            (sql("45000", ""), None),
+            (sqlite(778, ""), Some(Claim::Proven)),
+            (sqlite(267, ""), Some(Claim::Damaged)),
+            (sqlite(13, ""), Some(Claim::Full)),
+            (sqlite(0, "database is locked"), Some(Claim::Proven)),
+            (sqlite(1811, "database is locked"), None),
+            (Cause::System("log (No space left on device)".into()), Some(Claim::Proven)),
+            (Cause::System("No space left on device (No such file or directory)".into()), None),
+            (Cause::System("Too many open files".into()), None),
         ];
-        for (cause, is_local) in cases {
-            assert_eq!(cause.is_local(), is_local, "{cause:?}");
+        for (cause, claim) in cases {
+            assert_eq!(cause.claim(), claim, "{cause:?}");
         }
     }
 }

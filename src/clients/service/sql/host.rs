@@ -104,6 +104,10 @@ pub trait Host {
     fn allow_prepared(&mut self, _is_allowed: bool) -> Sql<()> {
         Ok(())
     }
+    /// Only for PostgreSQL: makes the driver forget what it has looked up in the schema, such as the oids of types.
+    fn forget_schema(&mut self) -> Sql<()> {
+        Ok(())
+    }
     /// Whether the replica is to go on.
     fn goes_on(&mut self) -> Sql<bool>;
     /// Passes a warning on to the program's log.

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `host` | what a language provides |
-//! | `faults` | which exceptions stop a replica |
+//! | `faults` | what an exception claims, and who may read it |
 //! | `store` | when transactions begin and end |
 //! | `streak` | when calls run without a savepoint each |
 //! | `marks` | to which of its calls a batch can be rolled back |
@@ -11,9 +11,11 @@
 //! | `keys`, `filter` | for SQLite: how an id is found in those tables |
 //! | `dialect`, `sqlite`, `postgres` | what differs between databases |
 //! | `own_commits` | for PostgreSQL: why a call cannot share its commit |
-//! | `statements` | for PostgreSQL: what a statement may leave besides rows |
+//! | `tokens`, `statements` | what a statement may do besides changing rows |
+//! | `dice` | for SQLite: the random numbers of a call |
 
 mod dialect;
+mod dice;
 mod faults;
 mod filter;
 mod host;
@@ -27,9 +29,11 @@ mod statements;
 mod store;
 mod streak;
 mod tables;
+mod tokens;
 
+pub use self::dice::draw;
 pub use self::faults::{Cause, Exception, OpenError};
 pub use self::host::{Host, OnFailure, Row, Sql, Statement, Value, columns};
-pub use self::statements::{Statements, is_about_rows};
+pub use self::statements::{Statements, ends_transaction, is_about_rows};
 pub use self::store::SqlStore;
 pub use self::tables::OPEN;

@@ -5,10 +5,10 @@
 use ordain_session::shared::batch::Transaction;
 
 use super::dialect::{
-    Checked, Dialect, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, names_several, not_deterministic, require_lock,
+    Checked, Dialect, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, names_several, require_lock,
     rolled_back,
 };
-use super::faults::Exception;
+use super::faults::{Claim, Exception};
 use super::host::{Host, Row, Sql, Statement};
 use super::marks::{Mark, Marks};
 use super::streak::Streak;
@@ -33,19 +33,12 @@ const KEY_FAILED: &str = "FOREIGN KEY constraint failed";
 /// count.
 const CREATE_PROBE: &str =
     "CREATE TABLE ordain_probe (parent REFERENCES ordain_counters DEFERRABLE INITIALLY DEFERRED)";
-/// In capitals and without spaces. A longer one stands before any that it contains.
-const CLOCKS_AND_DICE: [&str; 10] = [
-    "CURRENT_TIMESTAMP",
-    "CURRENT_TIME",
-    "CURRENT_DATE",
-    "'NOW'",
-    "UNIXEPOCH()",
-    "JULIANDAY()",
-    "TIME()",
-    "DATE()",
-    "RANDOM()",
-    "RANDOMBLOB",
-];
+/// A row for damage in any table but a virtual one, whose module may also object to what calls have told it. The pages
+/// of such a table belong to ordinary ones.
+const ANY_DAMAGE: &str = "SELECT 1 FROM sqlite_master, pragma_integrity_check(name) \
+     WHERE type = 'table' AND rootpage > 0 AND integrity_check <> 'ok' LIMIT 1";
+/// A larger database is not searched for damage, since any caller could ask for that. Its peers' votes tell instead.
+const CHECKED_BYTES_MAX: u64 = 128 << 20;
 
 /// What is known of the schema.
 #[derive(Clone, Default)]
@@ -111,7 +104,7 @@ impl Sqlite {
 }
 
 /// Whether a table with `AUTOINCREMENT` has used the largest id, which a caller may have chosen.
-pub(super) fn has_run_out_of_ids(host: &mut dyn Host) -> Sql<bool> {
+fn has_run_out_of_ids(host: &mut dyn Host) -> Sql<bool> {
     if host.value("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'")?.is_none() {
         return Ok(false);
     }
@@ -140,9 +133,9 @@ fn is_on(host: &mut dyn Host, pragma: &str) -> Sql<bool> {
     Ok(host.value(pragma)?.as_deref() == Some("1"))
 }
 
-fn rolls_back(definition: &str) -> bool {
-    let definition: String = definition.split_whitespace().collect();
-    definition.contains("CONFLICTROLLBACK") || definition.contains("RAISE(ROLLBACK")
+fn is_damaged(host: &mut dyn Host) -> Sql<bool> {
+    let bytes: u64 = host.number("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")?;
+    Ok(bytes <= CHECKED_BYTES_MAX && host.value(ANY_DAMAGE)?.is_some())
 }
 
 impl Dialect for Sqlite {
@@ -160,24 +153,6 @@ impl Dialect for Sqlite {
 
     fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>> {
         let mut hazards = Vec::new();
-        for [kind, name, definition] in host.rows("SELECT type, name, upper(sql) FROM sqlite_master")? {
-            let definition: String = definition.split_whitespace().collect();
-            if let Some(source) = CLOCKS_AND_DICE.iter().find(|source| definition.contains(*source)) {
-                hazards.push(not_deterministic(&format!("{kind} `{name}`"), source));
-            }
-            if !self.enforces_keys && (definition.contains("ONDELETE") || definition.contains("ONUPDATE")) {
-                hazards.push(format!(
-                    "this connection ignores the foreign keys of `{name}`, because PRAGMA foreign_keys is off. A \
-                     replica that has it on may end up with different rows, so use the same value on all replicas"
-                ));
-            }
-            if rolls_back(&definition) {
-                hazards.push(format!(
-                    "{kind} `{name}` can roll back a transaction, and your function's writes after such a rollback \
-                     might not be undone. Replace ROLLBACK with ABORT"
-                ));
-            }
-        }
         for [name] in host.rows("SELECT name FROM sqlite_temp_master WHERE type = 'table'")? {
             hazards.push(format!("a restart loses the temporary table `{name}`; keep no data there between calls"));
         }
@@ -217,9 +192,12 @@ impl Dialect for Sqlite {
         Ok(rows)
     }
 
-    fn schema_rolls_back(&mut self, host: &mut dyn Host) -> Sql<bool> {
-        let definitions = host.query("SELECT upper(sql) FROM sqlite_master")?.concat();
-        Ok(definitions.iter().any(|definition| rolls_back(definition)))
+    fn confirms(&mut self, host: &mut dyn Host, claim: Claim) -> Sql<bool> {
+        match claim {
+            Claim::Damaged => is_damaged(host),
+            Claim::Full => Ok(!has_run_out_of_ids(host)?),
+            Claim::Proven => Ok(true),
+        }
     }
 
     fn before_run(&mut self, host: &mut dyn Host, call: &Transaction<'_>, kept: usize) -> Sql<()> {

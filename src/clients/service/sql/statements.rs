@@ -2,7 +2,9 @@
 //!
 //! The server cannot be asked: it lists no settings that an application has invented. A wrong "may" costs only a
 //! commit, so words count even inside literals and comments.
+use super::faults::Exception;
 use super::own_commits::Reason;
+use super::tokens::{statements, tokens};
 
 /// How a statement begins that only reads or writes rows.
 const VERBS: [&str; 7] = ["select", "insert", "update", "delete", "merge", "with", "values"];
@@ -13,16 +15,8 @@ const STATEFUL_WORDS: [&str; 9] =
 /// a query that is given as text.
 const STATEFUL_PREFIXES: [&str; 4] = ["pg_", "lo_", "txid_", "query_to_"];
 
-const SETS_UNKNOWN_SETTING: &str = "set_config with a computed name changes a setting that the library cannot identify \
-    and reset, so the change may leak into later calls. Pass true as the last argument to make the change \
-    transaction-scoped";
-const READS_UNSET_SETTING: &str = "current_setting(NAME, true) is not deterministic: it returns '' once a call has set \
-     NAME, but NULL after a restart. Use nullif(current_setting(NAME, true), '')";
-const DRAWS_FOR_ROWS: &str = "random() in a statement that reads a table, as in ORDER BY random(), is not \
-     deterministic. Rows get their random values in storage order, so replicas may differ. Instead, pass a value from \
-     the call, such as its id, and use ORDER BY md5(key || value)";
-const SAMPLES_ROWS: &str = "TABLESAMPLE is not deterministic. It picks rows by storage location, so replicas may \
-     differ. Instead, pass a value from the call, such as its id, and use ORDER BY md5(key || value) with a LIMIT";
+/// The functions that `setseed` makes repeatable.
+const SEEDED: [&str; 4] = ["array_sample", "array_shuffle", "random", "random_normal"];
 
 /// What a language has seen of one run of the function.
 #[non_exhaustive]
@@ -33,13 +27,15 @@ pub struct Statements {
     pub are_all: bool,
     /// Whether the driver knows that the transaction is open, and that no error has aborted it.
     pub is_transaction_sound: bool,
+    /// The errors that they have met, whether the function has caught them or not.
+    pub errors: Vec<Exception>,
 }
 
 impl Statements {
     /// From its fields.
     #[must_use]
-    pub const fn new(texts: Vec<String>, are_all: bool, is_transaction_sound: bool) -> Self {
-        Self { texts, are_all, is_transaction_sound }
+    pub const fn new(texts: Vec<String>, are_all: bool, is_transaction_sound: bool, errors: Vec<Exception>) -> Self {
+        Self { texts, are_all, is_transaction_sound, errors }
     }
 
     /// Why they may have done more than change rows, apart from the schema's own code.
@@ -58,31 +54,6 @@ pub(super) enum Effects {
     Rows,
     /// Anything, such as a setting or a migration.
     Any,
-}
-
-/// The warnings for code whose dependence on the connection's age cannot be removed.
-pub(super) fn hazards_of(code: &str) -> impl Iterator<Item = &'static str> {
-    let code = code.to_ascii_lowercase();
-    // A `true` anywhere is taken for the last argument of `set_config`, with which a setting ends at the commit.
-    let sets_unknown_setting = !code.contains("true") && names_in_set_config(&code).any(|name| name.is_none());
-    let hazards = [
-        (sets_unknown_setting, SETS_UNKNOWN_SETTING),
-        (reads_unset_setting(&code), READS_UNSET_SETTING),
-        (draws_for_rows(&code), DRAWS_FOR_ROWS),
-        (code.contains("tablesample"), SAMPLES_ROWS),
-    ];
-    hazards.into_iter().filter(|(is_found, _)| *is_found).map(|(_, warning)| warning)
-}
-
-/// The seed makes `random()` give the same numbers at all replicas, but not to the same rows.
-fn draws_for_rows(code: &str) -> bool {
-    let calls = |name| code.split(name).skip(1).any(|rest| rest.trim_start().starts_with('('));
-    let draws = uses_random(code) && (calls("random") || calls("random_normal"));
-    draws && identifiers(code).any(|word| ["from", "update", "merge", "table"].contains(&word))
-}
-
-fn reads_unset_setting(code: &str) -> bool {
-    code.contains("current_setting") && code.contains("true") && !code.contains("nullif")
 }
 
 /// The words of some code. A qualified name is one word.
@@ -131,7 +102,7 @@ pub(super) fn invented_settings(code: &str) -> Vec<String> {
 
 /// Whether it may draw from the generator that `setseed` sets.
 pub(super) fn uses_random(code: &str) -> bool {
-    let is_random = |name: &str| name.eq_ignore_ascii_case("random") || name.eq_ignore_ascii_case("random_normal");
+    let is_random = |name: &str| SEEDED.iter().any(|seeded| name.eq_ignore_ascii_case(seeded));
     unqualified_words(code).any(is_random)
 }
 
@@ -142,17 +113,23 @@ pub(super) fn reads_drawn_numbers(code: &str) -> bool {
 }
 
 /// The `PREPARE` of this name. The server keeps the whole text in which it came, with any other statements.
-pub(super) fn preparation<'a>(source: &'a str, name: &str) -> &'a str {
-    let mut is_quoted = false;
-    let mut statements = source.split(|letter| {
-        is_quoted ^= letter == '\'';
-        letter == ';' && !is_quoted
-    });
-    let prepares_it = |statement: &&str| {
-        let mut pairs = words(statement).zip(words(statement).skip(1));
-        pairs.any(|(verb, named)| verb.eq_ignore_ascii_case("prepare") && named.eq_ignore_ascii_case(name))
-    };
-    statements.find(prepares_it).unwrap_or(source)
+pub(super) fn preparation<'a>(source: &'a str, name: &str) -> Option<&'a str> {
+    let tokens = tokens(source);
+    let found = statements(&tokens).rfind(|it| matches!(it, [verb, named, ..] if verb.is("prepare") && named.names(name)))?;
+    Some(&source[found.first()?.start..found.last()?.end])
+}
+
+/// Whether a text for SQLite or PostgreSQL has a statement that commits, or that rolls back more than a savepoint.
+#[must_use]
+pub fn ends_transaction(text: &str) -> bool {
+    let mut has_body = false;
+    statements(&tokens(text)).any(|statement| {
+        let has = |word| statement.iter().any(|token| token.is(word));
+        // `END` also closes the body of a trigger or a function.
+        has_body |= statement[0].is("create") && has("begin");
+        let verb = statement[0];
+        verb.is_any(&["abort", "commit"]) || (verb.is("rollback") && !has("to")) || (verb.is("end") && !has_body)
+    })
 }
 
 /// Whether a statement only reads or writes rows, unless the schema's own code does more.
@@ -209,50 +186,45 @@ mod tests {
             ("SELECT query_to_xml(%s, true, true, '')", Effects::Any),
         ];
         for (statement, effects) in cases {
-            let statements = Statements::new(vec!["SELECT 1".into(), statement.into()], true, true);
+            let statements = Statements::new(vec!["SELECT 1".into(), statement.into()], true, true, Vec::new());
             assert_eq!(statements.reason_for_commit().is_none(), effects == Effects::Rows, "{statement}");
         }
     }
 
     #[test]
-    fn the_name_of_a_setting_is_found_or_warned_of() {
-        let cases: [(&str, &[&str], &[&str]); 10] = [
-            ("SET App.Tenant = 1", &["app.tenant"], &[]),
-            ("set session \"a\".\"b\" TO 1; RESET c.d", &["a.b", "c.d"], &[]),
-            ("SET LOCAL app.tenant = 1; UPDATE t SET n = t.n + 0.5", &[], &[]),
-            ("DO 'BEGIN PERFORM pg_catalog.set_config(''a.b'', ''1'', false); END'", &["a.b"], &[]),
-            ("SELECT set_config(('a.b'), 'c.d', false), set_config('work_mem', '1', false)", &["a.b"], &[]),
-            ("SELECT set_config('a.b c', '', false), set_config('a.', '', false)", &[], &[]),
-            ("SELECT set_config('app.' || name, '1', false)", &[], &[SETS_UNKNOWN_SETTING]),
-            ("SELECT set_config(t.name, '1', false)", &[], &[SETS_UNKNOWN_SETTING]),
-            ("SELECT set_config(name, '1', true)", &[], &[]),
-            ("SELECT current_setting('app.tenant', TRUE)", &[], &[READS_UNSET_SETTING]),
+    fn the_name_of_a_setting_is_found() {
+        let cases: [(&str, &[&str]); 8] = [
+            ("SET App.Tenant = 1", &["app.tenant"]),
+            ("set session \"a\".\"b\" TO 1; RESET c.d", &["a.b", "c.d"]),
+            ("SET LOCAL app.tenant = 1; UPDATE t SET n = t.n + 0.5", &[]),
+            ("DO 'BEGIN PERFORM pg_catalog.set_config(''a.b'', ''1'', false); END'", &["a.b"]),
+            ("SELECT set_config(('a.b'), 'c.d', false), set_config('work_mem', '1', false)", &["a.b"]),
+            ("SELECT set_config('a.b c', '', false), set_config('a.', '', false)", &[]),
+            ("SELECT set_config('app.' || name, '1', false)", &[]),
+            ("SELECT set_config(t.name, '1', false)", &[]),
         ];
-        for (code, names, hazards) in cases {
+        for (code, names) in cases {
             assert_eq!(invented_settings(code), names, "{code}");
-            assert_eq!(hazards_of(code).collect::<Vec<_>>(), hazards, "{code}");
-        }
-    }
-
-    #[test]
-    fn a_choice_that_depends_on_where_rows_are_stored_is_warned_of() {
-        let cases: [(&str, &[&str]); 6] = [
-            ("SELECT name FROM couriers ORDER BY RANDOM () LIMIT 1", &[DRAWS_FOR_ROWS]),
-            ("UPDATE tickets SET lot = random_normal()", &[DRAWS_FOR_ROWS]),
-            ("DELETE FROM log WHERE pg_catalog.random() < 0.1", &[DRAWS_FOR_ROWS]),
-            ("SELECT * FROM log TABLESAMPLE BERNOULLI (1) REPEATABLE (7)", &[SAMPLES_ROWS]),
-            ("INSERT INTO drawn VALUES (random())", &[]),
-            ("SELECT random FROM drawn", &[]),
-        ];
-        for (code, hazards) in cases {
-            assert_eq!(hazards_of(code).collect::<Vec<_>>(), hazards, "{code}");
         }
     }
 
     #[test]
     fn a_preparation_is_cut_from_the_text_in_which_it_came() {
-        let source = "INSERT INTO t VALUES (1); prepare one AS SELECT ';';PREPARE Two(int) AS SELECT $1;";
-        assert_eq!(preparation(source, "one"), " prepare one AS SELECT ';'");
-        assert_eq!(preparation(source, "two"), "PREPARE Two(int) AS SELECT $1");
+        let source = "-- It's; prepare one\nINSERT INTO t VALUES (1); prepare one AS SELECT ';', $$;$$;\
+            PREPARE Two(int) AS SELECT $1 -- end";
+        assert_eq!(preparation(source, "one"), Some("prepare one AS SELECT ';', $$;$$"));
+        assert_eq!(preparation(source, "two"), Some("PREPARE Two(int) AS SELECT $1"));
+        assert_eq!(preparation(source, "t"), None);
+    }
+
+    #[test]
+    fn the_end_of_a_transaction_is_found() {
+        for text in ["commit", "/* x */ END", "DELETE FROM t; ROLLBACK AND CHAIN; DELETE FROM u", "-- it's\nABORT"] {
+            assert!(ends_transaction(text), "{text}");
+        }
+        let trigger = "CREATE TRIGGER t AFTER INSERT ON a BEGIN SELECT RAISE(ROLLBACK, 'x'); END;";
+        for text in ["", "ROLLBACK WORK TO own", "SELECT '; commit'", "DO $$BEGIN NULL; END$$", trigger] {
+            assert!(!ends_transaction(text), "{text}");
+        }
     }
 }

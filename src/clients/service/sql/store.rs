@@ -1,15 +1,16 @@
 //! The [`Store`] on an SQL connection.
 //!
 //! **Invariants.** A batch is one database transaction, and only [`Store::commit`] commits it. A call shares it with
-//! earlier ones only if the [`Dialect`] says that it cannot tell.
+//! earlier ones only if the [`Dialect`] says that it cannot tell. A failure is judged only in a run that is alone in
+//! its transaction, on a connection that was restored after the call's last failure.
 use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::{OrderNo, Timestamp};
 
 use super::dialect::{Checked, Dialect, Run, Undo, Unknown, misuse, rolled_back};
-use super::faults::{Exception, OpenError};
+use super::faults::{Claim, Exception, OpenError};
 use super::host::{Host, OnFailure, Sql, columns, parse};
 use super::postgres::Postgres;
-use super::sqlite::{Sqlite, has_run_out_of_ids};
+use super::sqlite::Sqlite;
 use super::tables::{Expiry, OPEN, Tables};
 use crate::call::Call;
 use crate::record::Record;
@@ -38,8 +39,14 @@ pub struct SqlStore<'h> {
     expiry: Expiry,
     /// The call for which the function has run last.
     running: OrderNo,
-    /// Whether the function's last run has ended with an error of SQLite.
-    has_sqlite_error: bool,
+    /// Whether the transaction may have changes that were neither kept nor undone.
+    is_dirty: bool,
+    /// Whether the function's last run has failed.
+    has_failed: bool,
+    /// The call after whose failure the connection was restored, until the next commit.
+    retried: Option<OrderNo>,
+    /// Whether a failure of the running call is worth a line in the log.
+    on_failure: OnFailure,
     /// The calls that the open batch has kept.
     kept: Vec<OrderNo>,
     /// The call after this one has rolled back the transaction, so next time this one must be committed first.
@@ -89,64 +96,107 @@ impl<'h> SqlStore<'h> {
             state: State::Closed,
             expiry: Expiry::Done,
             running: OrderNo::default(),
-            has_sqlite_error: false,
+            is_dirty: false,
+            has_failed: false,
+            retried: None,
+            on_failure: OnFailure::Log,
             kept: Vec::new(),
             commit_after: None,
         })
     }
 
-    /// Runs the user's function, and tells the two meanings of SQLite's "full" apart: this replica's disk is full, or a
-    /// table has used its last `AUTOINCREMENT` id.
+    /// Runs the user's function.
     pub fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         self.running = call.order;
-        let mut applied = self.run_until_it_counts(call).map_err(Failure::Store)?;
-        if let Err(exception) = &mut applied
-            && exception.says_sqlite_is_full()
-        {
-            // SQLite may have undone the transaction's earlier calls, one of which may have used the last id. If there
-            // are any, `?` returns here, and they are replayed and committed before this call runs again.
-            self.roll_back_for_replay().map_err(Failure::Store)?;
-            self.prepare_run(call).map_err(Exception::fatal)?;
-            if has_run_out_of_ids(self.host).map_err(Exception::fatal)? {
-                // Unlike a full disk, this hits every replica alike. Its causes would mark it as this replica's own.
-                exception.causes.clear();
-            }
-        }
-        self.has_sqlite_error = applied.as_ref().is_err_and(Exception::is_of_sqlite);
-        Ok(applied?)
+        self.on_failure = if call.is_tentative { OnFailure::StayQuiet } else { OnFailure::Log };
+        let applied = self.run_until_it_counts(call).map_err(Failure::Store)?;
+        applied.map_err(|exception| self.failure_of(exception))
     }
 
     /// Returns what the function has returned or raised. A dialect has only a few reasons for another run.
     fn run_until_it_counts(&mut self, call: &mut Call<'_>) -> Result<Sql<Vec<u8>>, StoreError> {
-        let on_failure = if call.is_tentative { OnFailure::StayQuiet } else { OnFailure::Log };
         loop {
             self.prepare_run(call)?;
             // The function gets a copy, so that a run that does not count leaves no verdict.
             let mut verdicts = call.verdicts_mut().clone();
-            let applied = self.host.apply(call, &mut verdicts, on_failure);
+            let applied = self.host.apply(call, &mut verdicts, self.on_failure);
             let run = match applied.as_ref().err() {
-                // The replica stops.
-                Some(raised) if raised.is_local() => Run::Counts,
-                raised => self.dialect.after_run(self.host, raised)?,
+                Some(raised) if raised.is_fatal() => Run::Counts,
+                raised => self.dialect.after_run(self.host, raised, self.kept.len())?,
             };
-            match run {
-                Run::Again => self.undo()?,
-                Run::Counts => {
-                    *call.verdicts_mut() = verdicts;
-                    return Ok(applied);
+            let ended = match run {
+                Run::Again => {
+                    self.undo()?;
+                    continue;
                 }
-            }
+                Run::Counts => applied,
+                Run::Fails(exception) => Err(self.logged(exception)),
+            };
+            *call.verdicts_mut() = verdicts;
+            return Ok(ended);
         }
+    }
+
+    /// Logs a failure that the function has not raised. The host logs those itself, with their tracebacks.
+    fn logged(&mut self, exception: Exception) -> Exception {
+        if self.on_failure == OnFailure::Log && self.is_retry() {
+            self.host.warn(&format!("transaction {} failed: {exception}", self.running));
+        }
+        exception
+    }
+
+    fn is_retry(&self) -> bool {
+        self.kept.is_empty() && self.retried == Some(self.running)
+    }
+
+    /// R-EVIDENCE: whose failure an exception is. The replica lets [`Failure::Call`] count only after a second run.
+    fn failure_of(&mut self, exception: Exception) -> Failure {
+        if exception.is_fatal() {
+            return Failure::Store(exception.into());
+        }
+        // Also a function that turns every error of its database into a decline must not hide a full disk.
+        let may_decline = match exception.claim() {
+            None => true,
+            Some(_) if !self.is_retry() => false,
+            Some(claim) => match self.confirms(claim) {
+                Ok(false) => true,
+                Ok(true) => return Failure::Store(exception.into()),
+                Err(error) => return Failure::Store(error),
+            },
+        };
+        if let Some(text) = exception.decline().filter(|_| may_decline) {
+            return Failure::Declined(text.to_owned());
+        }
+        self.has_failed = true;
+        Failure::Call(exception.reason(self.running))
+    }
+
+    fn confirms(&mut self, claim: Claim) -> Result<bool, StoreError> {
+        self.abandon()?;
+        self.note_reading()?;
+        let is_confirmed = self.dialect.confirms(self.host, claim)?;
+        self.end_reading()?;
+        Ok(is_confirmed)
+    }
+
+    /// The failure of a call whose function has returned.
+    fn failure_of_check(&mut self, exception: Exception) -> Failure {
+        let exception = self.logged(exception);
+        self.failure_of(exception)
     }
 
     /// The run before this one may have ended the transaction.
     fn prepare_run(&mut self, call: &Call<'_>) -> Sql<()> {
+        self.is_dirty = true;
         self.begin()?;
         self.dialect.before_run(self.host, call, self.kept.len())
     }
 
     /// Says why a call cannot be undone. That stops the replica, so the transaction may end.
-    fn explain(&mut self, symptom: &Exception) -> Exception {
+    fn explain(&mut self, symptom: Exception) -> Exception {
+        if symptom.is_local() {
+            return symptom;
+        }
         // A connection that lives may refuse this too, if it has no transaction. Only the query tells.
         drop(self.host.rollback());
         if self.host.query("SELECT 1").is_ok() {
@@ -155,6 +205,11 @@ impl<'h> SqlStore<'h> {
         Exception::found(format_args!(
             "the connection to the database is lost ({symptom}); start the replica again when the database is back"
         ))
+    }
+
+    /// Names the tables in which replicas may differ.
+    pub fn set_local_tables(&mut self, names: Vec<String>) {
+        self.dialect.set_local_tables(&names);
     }
 
     /// Whether the host wants the replica to go on.
@@ -207,7 +262,9 @@ impl<'h> SqlStore<'h> {
     fn begin(&mut self) -> Sql<()> {
         match std::mem::replace(&mut self.state, State::Open) {
             State::Open | State::Unused => Ok(()),
-            State::Closed | State::Empty | State::Reading => self.dialect.begin(self.host, &self.tables.lock()),
+            State::Closed | State::Empty | State::Reading => {
+                self.dialect.begin(self.host, &self.tables.lock()).inspect_err(|_| self.is_dirty = true)
+            }
         }
     }
 
@@ -217,12 +274,6 @@ impl<'h> SqlStore<'h> {
     /// passes that number, each further loss therefore lowers it, and losses cannot repeat for ever.
     fn must_commit_after(&self, order: OrderNo) -> bool {
         self.commit_after.is_some_and(|last_kept| order >= last_kept)
-    }
-
-    /// Whether SQLite itself may have rolled back the transaction, as `ON CONFLICT ROLLBACK` does. Either the user's
-    /// function has raised an error of SQLite, or the schema has such a clause, whose error it may have caught.
-    fn may_conflict_have_rolled_back(&mut self) -> Sql<bool> {
-        Ok(self.has_sqlite_error || self.dialect.schema_rolls_back(self.host)?)
     }
 
     /// Fails the call if its transaction was rolled back under it.
@@ -251,7 +302,8 @@ impl<'h> SqlStore<'h> {
     /// Rolls back the whole transaction.
     fn abandon(&mut self) -> Result<(), StoreError> {
         self.kept.clear();
-        self.dialect.abandon(self.host).map_err(|error| self.explain(&error))?;
+        self.is_dirty = false;
+        self.dialect.abandon(self.host).map_err(|error| self.explain(error))?;
         self.state = State::Reading;
         // The rollback restores the bookmark that was last written, unless the function has committed.
         if self.tables.read_bookmark(self.host)?.as_ref() != Some(&self.tables.bookmark) {
@@ -278,47 +330,61 @@ impl Store for SqlStore<'_> {
 
     /// The savepoint itself is set in [`SqlStore::apply`], which knows the call.
     fn savepoint(&mut self) -> Result<(), StoreError> {
+        self.is_dirty = true;
         Ok(self.begin()?)
     }
 
     fn check(&mut self) -> Result<(), Failure> {
-        if self.dialect.check(self.host)? == Checked::MayHaveEnded {
-            self.require_open()?;
-        }
-        Ok(())
+        let checked = match self.dialect.check(self.host) {
+            Ok(Checked::MayHaveEnded) => self.require_open(),
+            other => other.map(drop),
+        };
+        checked.map_err(|exception| self.failure_of_check(exception))
     }
 
     fn keep(&mut self) -> Result<Kept, Failure> {
-        let kept = self.dialect.keep(self.host, self.kept.len())?;
+        let kept = self.dialect.keep(self.host, self.kept.len());
+        let kept = kept.map_err(|exception| self.failure_of_check(exception))?;
+        self.is_dirty = false;
         self.kept.push(self.running);
         Ok(if self.must_commit_after(self.running) { Kept::Last } else { kept })
     }
 
     fn undo(&mut self) -> Result<(), StoreError> {
+        // A failure after other calls is only undone, since the replica commits those, and runs this call again.
+        if std::mem::take(&mut self.has_failed) && self.kept.is_empty() {
+            self.retried = Some(self.running);
+            return self.abandon();
+        }
+        if !self.is_dirty {
+            return Ok(());
+        }
         match self.dialect.undo(self.host, self.kept.len()) {
-            Ok(Undo::Done) => Ok(()),
+            Ok(Undo::Done) => {
+                self.is_dirty = false;
+                Ok(())
+            }
             // The calls get a savepoint each when they run again, so this loss does not repeat.
             Ok(Undo::WithEarlierCalls) => {
                 self.kept.clear();
+                self.is_dirty = false;
                 self.state = State::Unused;
                 Err(BatchLost.into())
             }
-            Ok(Undo::NeedsRollback) => self.roll_back_for_replay(),
-            // A fault of this replica alone, such as a full disk, stops it.
-            Err(error) if error.is_local() => Err(error.into()),
-            // The savepoint is gone. SQLite's `ON CONFLICT ROLLBACK` does that for a caller's mistake.
-            Err(_) if self.may_conflict_have_rolled_back()? => self.roll_back_for_replay(),
-            Err(error) => Err(self.explain(&error).into()),
+            Err(error) if error.is_fatal() => Err(error.into()),
+            // After an error the savepoint is gone, as when SQLite has met `ON CONFLICT ROLLBACK`.
+            Ok(Undo::NeedsRollback) | Err(_) => self.roll_back_for_replay(),
         }
     }
 
     fn roll_back(&mut self, count: usize) -> Result<usize, StoreError> {
-        if count < self.kept.len() {
+        if self.is_dirty {
+            self.abandon()?;
+        } else if count < self.kept.len() {
             match self.dialect.roll_back(self.host, count) {
                 Ok(Some(left)) => self.kept.truncate(left),
-                Ok(None) => self.abandon()?,
-                Err(error) if error.is_local() => return Err(error.into()),
-                Err(error) => return Err(self.explain(&error).into()),
+                Err(error) if error.is_fatal() => return Err(error.into()),
+                Ok(None) | Err(_) => self.abandon()?,
             }
         }
         if self.kept.is_empty() && self.state == State::Open {
@@ -332,12 +398,14 @@ impl Store for SqlStore<'_> {
     }
 
     fn test_write(&mut self) -> Result<(), StoreError> {
+        self.is_dirty = true;
         self.begin()?;
         Ok(self.tables.test_write(self.host)?)
     }
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         self.begin()?;
+        self.is_dirty = true;
         if let Some(time) = commit.expire_before {
             self.expiry = Expiry::Before(time);
         }
@@ -353,6 +421,8 @@ impl Store for SqlStore<'_> {
             self.commit_after = None;
         }
         self.kept.clear();
+        self.is_dirty = false;
+        self.retried = None;
         self.state = State::Empty;
         Ok(())
     }

@@ -11,7 +11,7 @@ use std::io::Write as _;
 
 use ordain::{Connector, CursorId, NodeId, OrderNo, Span};
 pub use ordain_service::sql::{
-    Cause, Exception, Host, OnFailure, Row, Sql, Statement, Statements, Value, is_about_rows,
+    Cause, Exception, Host, OnFailure, Row, Sql, Statement, Statements, Value, draw, ends_transaction, is_about_rows,
 };
 use ordain_service::sql::{OpenError, SqlStore};
 use ordain_service::{VerdictError, Verdicts};

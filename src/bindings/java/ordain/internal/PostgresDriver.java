@@ -1,17 +1,12 @@
 package ordain.internal;
 
-import java.lang.reflect.InvocationHandler;
-import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
-import java.lang.reflect.Modifier;
-import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.ArrayList;
 import java.util.HashSet;
-import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.regex.Pattern;
@@ -24,95 +19,148 @@ import java.util.regex.Pattern;
  *
  * <p>A {@link PostgresTap} shows all statements. Without one, only those are seen that the function makes through the
  * connection that it is lent, and so each call gets a commit of its own.
- *
- * <p>This class is not part of the API.
  */
-public final class PostgresDriver implements PostgresTap.Listener {
+final class PostgresDriver extends Driver implements PostgresTap.Listener {
     /** Of a run with more different statements, the rest stay unseen. */
     private static final int TEXTS_MAX = 1000;
+    /** Of a run's errors, the later ones are not looked at. */
+    private static final int ERRORS_MAX = 100;
     static final Pattern SETTING_AS_PARAMETER = Pattern.compile("set_config\\s*\\(\\s*[?$]", Pattern.CASE_INSENSITIVE);
 
     private final Set<String> texts = new HashSet<>();
+    private final List<SQLException> errors = new ArrayList<>();
     private boolean hasSeenAll;
     /** The statements whose texts are needed with their parameters. */
     private final List<Statement> withParameters = new ArrayList<>();
-    /** The driver's own connection and its setter. They are null for another driver than the usual one. */
-    private Object connection;
-    private Method setThreshold;
-    private int threshold;
+    /** These are null for another driver than the usual one. */
+    private final Option threshold;
+    private final Option autosave;
+    /** The value with which the driver sets no savepoints of its own among the library's. */
+    private final Object noAutosave;
     /** Null if the driver does not allow one. */
     private final PostgresTap tap;
+    private boolean hasWarned;
 
-    public PostgresDriver(Connection db) throws SQLException {
-        // Reflection keeps this library free of that driver.
-        try {
-            Class<?> kind = Class.forName("org.postgresql.PGConnection", false, db.getClass().getClassLoader());
-            if (db.isWrapperFor(kind)) {
-                connection = db.unwrap(kind);
-                threshold = (Integer) kind.getMethod("getPrepareThreshold").invoke(connection);
-                setThreshold = kind.getMethod("setPrepareThreshold", int.class);
+    /** An option of the driver, and the value that the program has given it. */
+    private record Option(Connection db, Method setter, Object programs) {
+        /** Reflection keeps this library free of that driver. */
+        static Option find(Connection db, String name) {
+            try {
+                Method getter = db.getClass().getMethod("get" + name);
+                return new Option(db, db.getClass().getMethod("set" + name, getter.getReturnType()), getter.invoke(db));
+            } catch (ReflectiveOperationException otherDriver) {
+                return null;
             }
-        } catch (ReflectiveOperationException otherDriver) {
-            connection = null;
         }
-        tap = connection == null ? null : PostgresTap.install(connection).orElse(null);
+
+        void set(Object value) {
+            try {
+                setter.invoke(db, value);
+            } catch (ReflectiveOperationException fault) {
+                throw new IllegalStateException("the driver refuses " + setter.getName(), fault);
+            }
+        }
+
+        Object constant(String name) {
+            var constants = List.of(setter.getParameterTypes()[0].getEnumConstants());
+            return constants.stream().filter(constant -> constant.toString().equals(name)).findAny().orElseThrow();
+        }
     }
 
+    PostgresDriver(Connection db, Library library) {
+        super(db, library);
+        threshold = Option.find(db, "PrepareThreshold");
+        autosave = Option.find(db, "Autosave");
+        noAutosave = autosave == null ? null : autosave.constant("NEVER");
+        tap = PostgresTap.install(db).orElse(null);
+        if (autosave != null) {
+            autosave.set(noAutosave);
+        }
+    }
+
+    @Override
     public void close() {
         if (tap != null) {
             tap.remove();
         }
+        if (autosave != null) {
+            autosave.set(autosave.programs());
+        }
     }
 
-    public void beginRun() throws SQLException {
+    @Override
+    public void beginRun(Run run) throws SQLException {
+        super.beginRun(run);
         texts.clear();
+        errors.clear();
         // The library's own statements have shown by now whether this version of the driver goes through the tap.
         hasSeenAll = tap != null && tap.hasCarriedStatements();
-        prepareAfter(0);
+        if (threshold != null) {
+            // With 0, new statements are never prepared.
+            threshold.set(0);
+        }
+        if (autosave != null && autosave.programs() != noAutosave) {
+            autosave.set(autosave.programs());
+            // The driver sends it below the tap.
+            note("SAVEPOINT PGJDBC_AUTOSAVE");
+        }
         if (tap != null) {
             tap.listen(this);
         }
     }
 
+    @Override
     public void endRun() throws SQLException {
         if (tap != null) {
             tap.listen(null);
         }
         // The driver shows a statement with its last parameters in place.
-        withParameters.forEach(statement -> note(statement.toString()));
+        withParameters.forEach(statement -> remember(statement.toString()));
         withParameters.clear();
-        prepareAfter(threshold);
-    }
-
-    /** With 0, new statements are never prepared. */
-    private void prepareAfter(int uses) throws SQLException {
-        if (connection == null) {
-            return;
+        if (threshold != null) {
+            threshold.set(threshold.programs());
         }
-        try {
-            setThreshold.invoke(connection, uses);
-        } catch (ReflectiveOperationException fault) {
-            throw new SQLException("cannot set the driver's prepareThreshold", fault);
+        if (autosave != null) {
+            autosave.set(noAutosave);
         }
     }
 
-    /** The statements of the last run that were seen. */
+    @Override
     public List<String> texts() {
         return List.copyOf(texts);
     }
 
-    /** Whether the last run has surely had no others. */
+    @Override
+    public List<SQLException> errors() {
+        return errors;
+    }
+
+    @Override
     public boolean hasSeenAll() {
         return hasSeenAll;
     }
 
-    /** Whether the driver knows that the transaction is open, and that no error has aborted it. */
+    @Override
     public boolean isTransactionSound() throws SQLException {
         return tap != null && tap.isTransactionSound();
     }
 
     @Override
-    public void note(String text) {
+    public void forgetSchema() {
+        if (!PostgresCaches.clear(connection()) && !hasWarned) {
+            hasWarned = true;
+            System.getLogger("ordain").log(System.Logger.Level.WARNING,
+                    "the library cannot clear this driver's cache of types, so restart the replica after a migration");
+        }
+    }
+
+    @Override
+    public void note(String text) throws SQLException {
+        super.note(text);
+        remember(text);
+    }
+
+    private void remember(String text) {
         if (texts.size() < TEXTS_MAX) {
             texts.add(text);
         } else {
@@ -121,41 +169,25 @@ public final class PostgresDriver implements PostgresTap.Listener {
     }
 
     @Override
+    public void noteError(SQLException error) {
+        if (errors.size() < ERRORS_MAX) {
+            errors.add(error);
+        }
+    }
+
+    @Override
     public void noteUnseen() {
         hasSeenAll = false;
     }
 
-    /** Returns what the function is to get for a statement that the connection has made with these arguments. */
-    public Statement watch(Statement statement, Object[] arguments) {
+    @Override
+    public Statement watch(Statement statement, Object[] arguments) throws SQLException {
         if (tap != null && tap.hasCarriedStatements()) {
             return statement;
         }
-        if (statement instanceof PreparedStatement && arguments != null && arguments[0] instanceof String text) {
-            if (SETTING_AS_PARAMETER.matcher(text).find()) {
-                withParameters.add(statement);
-            } else {
-                note(text);
-            }
-            return statement;
+        if (statement instanceof PreparedStatement && SETTING_AS_PARAMETER.matcher((String) arguments[0]).find()) {
+            withParameters.add(statement);
         }
-        // The function may cast it to an interface of the driver.
-        Set<Class<?>> kinds = new LinkedHashSet<>(List.of(statement.getClass().getInterfaces()));
-        kinds.removeIf(kind -> !Modifier.isPublic(kind.getModifiers()));
-        kinds.add(Statement.class);
-        InvocationHandler handler = (proxy, method, args) -> pass(statement, method, args);
-        ClassLoader loader = statement.getClass().getClassLoader();
-        return (Statement) Proxy.newProxyInstance(loader, kinds.toArray(Class<?>[] ::new), handler);
-    }
-
-    private Object pass(Statement statement, Method method, Object[] args) throws Throwable {
-        boolean runsText = method.getName().startsWith("execute") || method.getName().equals("addBatch");
-        if (runsText && args != null && args[0] instanceof String text) {
-            note(text);
-        }
-        try {
-            return method.invoke(statement, args);
-        } catch (InvocationTargetException thrown) {
-            throw thrown.getCause();
-        }
+        return super.watch(statement, arguments);
     }
 }

@@ -17,7 +17,10 @@ import java.util.Optional;
  */
 final class PostgresTap implements InvocationHandler {
     interface Listener {
-        void note(String text);
+        /** The statement is not sent if this throws. */
+        void note(String text) throws SQLException;
+
+        void noteError(SQLException error);
 
         /** Something has gone to the server whose text is not known. */
         void noteUnseen();
@@ -106,12 +109,15 @@ final class PostgresTap implements InvocationHandler {
         try {
             return method.invoke(executor, args);
         } catch (InvocationTargetException thrown) {
+            if (listener != null && thrown.getCause() instanceof SQLException error) {
+                listener.noteError(error);
+            }
             throw thrown.getCause();
         }
     }
 
     /** The driver passes one query with its parameters, or for a batch an array of each. */
-    private void noteExecution(Object queries, Object parameters) {
+    private void noteExecution(Object queries, Object parameters) throws SQLException {
         if (listener == null) {
             return;
         }
@@ -124,7 +130,7 @@ final class PostgresTap implements InvocationHandler {
         }
     }
 
-    private void noteQuery(Object query, Object parameters) {
+    private void noteQuery(Object query, Object parameters) throws SQLException {
         try {
             String text = (String) getNativeSql.invoke(query);
             if (PostgresDriver.SETTING_AS_PARAMETER.matcher(text).find()) {

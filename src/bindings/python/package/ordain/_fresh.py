@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from . import _native
-from ._database import is_of_psycopg, texts_of
+from ._database import is_of, texts_of
 
 # The status of a connection without a transaction, in libpq and so in both versions of psycopg.
 _IDLE = 0
@@ -55,7 +55,7 @@ class _Connection:
         self.has_queried = True
         if self.product == "SQLite":
             cursor.row_factory = None
-        elif is_of_psycopg(cursor):
+        elif is_of("psycopg", cursor):
             cursor.row_factory = sys.modules["psycopg"].rows.tuple_row
             # psycopg prepares a query that is repeated. Behind a pooler, the next one may run in another session.
             return cursor.execute(sql, prepare=False)

@@ -8,9 +8,11 @@ from typing import Any, NamedTuple, Protocol
 from uuid import UUID, uuid4
 
 from . import _native
-from ._database import Cause, Connection, Database, causes_of, database_of, text_of
-from ._errors import Declined, InvalidArgumentError, StoreError
+from ._database import Connection, Database, is_of
+from ._errors import Declined, InvalidArgumentError, OrdainError, StoreError
+from ._faults import Description, describe, is_interruption, refusal, signal_handlers
 from ._native import Transaction, _Verdicts
+from ._postgres import Psycopg, Psycopg2
 from ._types import Data, KeyFile, Part, Servers
 
 _log = logging.getLogger("ordain")
@@ -103,7 +105,10 @@ class Call:
         They get it only if the function returns.
         """
         given = bytes(memoryview(verdict))
-        self._verdicts.give(given)
+        try:
+            self._verdicts.give(given)
+        except OrdainError as error:
+            raise refusal(error) from None
         self.given_verdict = given
 
     def verdict_of(self, participant: int) -> bytes:
@@ -114,12 +119,31 @@ class Call:
         """
         if not isinstance(participant, int):
             raise InvalidArgumentError(f"participant {participant!r} is not in this transaction")
-        verdict = self._verdicts.of(participant)
+        try:
+            verdict = self._verdicts.of(participant)
+        except OrdainError as error:
+            raise refusal(error) from None
         if verdict is not None:
             return verdict
         if isinstance(self._transaction, _MadeByHand):
             raise InvalidArgumentError(f"the function waits for participant {participant}; add it to `verdicts`")
         raise _Pause
+
+
+def _database_of(given: Connection) -> Database:
+    cursor = given.cursor()
+    # A cursor leads past a pool's proxy to the driver's own connection.
+    db: Any = getattr(cursor, "connection", given)
+    if is_of("sqlite3", db):
+        # Some builds of Python lack that module.
+        from ._sqlite import Sqlite
+
+        return Sqlite(given, db)
+    if is_of("psycopg", db):
+        return Psycopg(given, db)
+    if is_of("psycopg2", db):
+        return Psycopg2(given, db)
+    return Database(given, given, cursor)
 
 
 class _Host:
@@ -142,37 +166,59 @@ class _Host:
         self.logged_order = 0
         # All exceptions are chained to the one that the caller of `serve` is handling.
         self.outer = sys.exc_info()[1]
+        self.signal_handlers = signal_handlers()
 
     def goes_on(self) -> bool:
         self.cause = None
         return self.stop is None or not self.stop.is_set()
 
-    def describe(self, error: Exception) -> tuple[str, list[Cause]]:
-        return text_of(error), list(causes_of(error, self.outer))
+    def describe(self, error: BaseException) -> Description | None:
+        """`None` if the exception is to end the program. Within the function, even `SystemExit` only fails the call."""
+        is_failure = error is self.cause or (
+            isinstance(error, Exception) and not is_interruption(error, self.signal_handlers)
+        )
+        return describe(error, self.outer) if is_failure else None
 
     def apply(self, transaction: Transaction, verdicts: _Verdicts, logs_failure: bool) -> bytes:
-        cursor = self.database.lend_cursor()
+        database = self.database
+        database.refusal = None
+        cursor = database.lend_cursor()
         try:
-            result = self.function(cursor, Call(transaction, verdicts))
-            if type(result) is bytes:
-                return result
-            if not isinstance(result, (bytes, bytearray, memoryview, type(None))):
-                raise TypeError(f"the function must return bytes or None, not {type(result).__name__}")
-            return bytes(result or b"")
-        except _Pause:
-            # The verdicts know that one is missing, so this result is dropped.
-            return b""
-        except Exception as error:
-            is_news = logs_failure and not isinstance(error, Declined) and self.logged_order != transaction.order
-            if is_news and not self.database.is_lost():
-                _log.warning("the function failed for transaction %d", transaction.order, exc_info=True)
-                self.logged_order = transaction.order
-            self.cause = error
-            # The frames may hold cursors with unfinished queries.
-            traceback.clear_frames(error.__traceback__)
+            database.running = transaction
+            try:
+                result = self.function(cursor, Call(transaction, verdicts))
+            except _Pause:
+                # The verdicts know that one is missing, so this result is dropped.
+                result = b""
+            except BaseException as error:
+                # The frames may hold cursors with unfinished queries.
+                traceback.clear_frames(error.__traceback__)
+                if database.refusal is None or is_interruption(error, self.signal_handlers):
+                    raise
+                raise database.refusal from (None if error is database.refusal else error)
+            finally:
+                database.running = None
+                database.take_back(cursor)
+            if database.refusal is not None:
+                raise database.refusal
+            return result if type(result) is bytes else _bytes_of(result)
+        except BaseException as error:
+            if not is_interruption(error, self.signal_handlers):
+                self.cause = error
+                if logs_failure and not isinstance(error, Declined):
+                    self.log_failure(transaction.order)
             raise
-        finally:
-            self.database.take_back(cursor)
+
+    def log_failure(self, order: int) -> None:
+        if self.logged_order != order and not self.database.is_lost():
+            _log.warning("the function failed for transaction %d", order, exc_info=self.cause)
+            self.logged_order = order
+
+
+def _bytes_of(result: object) -> bytes:
+    if not isinstance(result, (bytes, bytearray, memoryview, type(None))):
+        raise refusal(TypeError(f"the function must return bytes or None, not {type(result).__name__}"))
+    return bytes(result or b"")
 
 
 def serve(
@@ -195,22 +241,23 @@ def serve(
     """Runs one replica of a participant, until `stop` is set or an exception says why it cannot go on.
 
     `function(cursor, call)` applies one transaction through a cursor of `db`, and returns up to 64,000 bytes. It must
-    depend on nothing but the database and the call, and must not commit. To say no, it raises `Declined`, and its
-    caller gets `DeclinedError`. Any other exception gives `FailedError`. Either way its effects are undone. A replica
-    whose database fails, or that differs from its peers, stops with `StoreError`. The function may run more than once
-    for a transaction, also after it has succeeded, so it must have no effect outside the database.
+    depend on nothing but the database and the call. To say no, it raises `Declined`, and its caller gets
+    `DeclinedError` with that text. Any other exception, and any attempt to commit, gives `FailedError`. The text of an
+    exception stays in the replica's log. Either way the call's effects are undone. A replica whose database fails, or
+    that differs from its peers, stops with `StoreError`. The function may run more than once for a transaction, also
+    after it has succeeded, so it must have no effect outside the database.
 
     A call that names several services succeeds at all of them or at none. A replica runs many calls before the others
     have voted, so the function may see the effects of calls that another shard will decline. Such a run never counts,
     but it must end. With `speculate=False` the replica waits for the decision on each such call, which is much slower.
 
-    In SQLite, a function that catches the error of `INSERT OR ROLLBACK` has rolled back, which it must not do. A
-    deferred foreign key slows each call there. On PostgreSQL, calls share a commit only with psycopg 3, while their
-    statements and the stored functions that these can run only read and write rows, and there is no temporary table.
-    Only such calls use the driver's prepared statements. Other calls are much slower, and the replica logs once why
-    they need their own commits. A temporary table that your program has left empty is emptied after each call. The
-    replica warns of what is not deterministic in the schema, or cannot be rolled back, such as a default from the
-    clock or an unlogged table.
+    In SQLite, the clock and random numbers are derived from the call. A deferred foreign key slows each call there. On
+    PostgreSQL, a call fails if it uses `now()`, `gen_random_uuid()` or the like, also through a column's default. Calls
+    share a commit there only with psycopg 3, while their statements and the stored functions that these can run only
+    read and write rows, and there is no temporary table. Only such calls use the driver's prepared statements. Other
+    calls are much slower, and the replica logs once why they need their own commits. A temporary table that your
+    program has left empty is emptied after each call. The replica warns of what cannot be rolled back, such as an
+    unlogged table.
 
     `replica` is this replica's name. Results are stored for `keep_results` seconds, by default for seven days. Ids are
     stored for good, so a call is never applied twice.
@@ -234,7 +281,7 @@ def serve(
     if together_since_ns is not None:
         raise TypeError("together_since_ns is gone, because every call to several services is atomic; remove it")
     options = keep_results, list(together), trust_through, speculate, vote_timeout, behind
-    database = database_of(db)
+    database = _database_of(db)
     host = _Host(database, function, stop)
     try:
         _native._serve(servers, key, participant, replica, *options, host)

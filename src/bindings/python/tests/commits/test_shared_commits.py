@@ -6,13 +6,14 @@ import uuid
 
 import ordain
 import psycopg
+import psycopg2
 import pytest
 from conftest import replica, run_sql
-from harness import wait_for
 
 pytestmark = pytest.mark.parametrize("connect", ["postgres"], indirect=True)
-BEGUN = "CREATE TABLE begun (time timestamptz)"
-PLAIN = [("INSERT INTO begun VALUES (now())", "")] * 50
+BEGUN = "CREATE TABLE begun (bookmark text)"
+# The bookmark changes only with a commit, so it tells the batches apart.
+PLAIN = [("INSERT INTO begun SELECT bookmark FROM ordain_progress", "")] * 50
 TENANT = ("SELECT coalesce(current_setting('app.tenant', true), '')", "")
 ENTER = """CREATE FUNCTION enter() RETURNS trigger LANGUAGE plpgsql
            AS 'BEGIN SET LOCAL app.tenant = x; RETURN NULL; END'"""
@@ -30,7 +31,7 @@ def child_first(table):
 
 
 def commits(db):
-    return db.execute("SELECT count(DISTINCT time) FROM begun").fetchone()[0]
+    return db.execute("SELECT count(DISTINCT bookmark) FROM begun").fetchone()[0]
 
 
 @pytest.mark.parametrize(
@@ -99,14 +100,11 @@ def test_a_cursor_class_of_the_program_is_seen_through(batch, connect):
     assert commits(db) < len(PLAIN)
 
 
-def test_a_driver_that_hides_its_statements_is_named_once(batch, connect, caplog):
-    class Hidden:
-        def __init__(self, db):
-            self.cursor, self.commit, self.rollback = db.cursor, db.commit, db.rollback
-
-    db = connect()
+def test_a_driver_that_hides_its_statements_is_named_once(batch, connect, postgres, caplog):
+    db = connect(autocommit=True)
     db.execute(BEGUN)
-    batch(*PLAIN, db=Hidden(db))
+    with contextlib.closing(psycopg2.connect(postgres)) as hiding:
+        batch(*PLAIN, db=hiding)
     assert commits(db) == len(PLAIN)
     assert caplog.text.count("cannot see all the statements") == 1
 
@@ -169,9 +167,3 @@ def test_the_check_before_a_vote_changes_no_later_call(cluster, connect, schema)
     ):
         replies = client.call_many((uuid.uuid4(), [1, 2], call.encode()) for call in calls)
         assert [reply.result() for reply in replies] == [b""] * len(calls)
-
-
-def test_a_random_choice_of_rows_is_warned_of(cluster, connect, caplog):
-    with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_sql):
-        client.call(uuid.uuid4(), [1], b"INSERT INTO seen SELECT one FROM seen ORDER BY random() LIMIT 1")
-        wait_for("the replica warns", lambda: "ORDER BY random(), is not deterministic" in caplog.text)

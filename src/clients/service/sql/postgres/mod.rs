@@ -15,12 +15,14 @@
 //! | file | job |
 //! |---|---|
 //! | `bodies`, `reach` | what stored functions may do; which of the schema's code a statement can run |
+//! | `clocks` | refusing what reads the clock or dice |
 //! | `constraints` | checking deferred constraints after each call |
 //! | `sequences` | undoing what calls have drawn |
 //! | `session`, `settings` | what a call leaves on the connection |
 //! | `plans` | what a migration outdates |
 
 mod bodies;
+mod clocks;
 mod constraints;
 mod plans;
 mod reach;
@@ -28,39 +30,45 @@ mod sequences;
 mod session;
 mod settings;
 
-use std::collections::BTreeSet;
-
 use ordain_session::shared::batch::Transaction;
+use ordain_types::OrderNo;
 
+use self::clocks::Clocks;
 use self::constraints::{
     ANY_DEFERRED_TRIGGER, Deferred, INITIAL_MODES, TRIGGER_CHANGES, check_constraints, remember_modes,
 };
 use self::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
-use self::reach::{SCHEMA_CODE, SchemaCode};
-use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences};
+use self::reach::SchemaCode;
+use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences, Usage};
 use self::session::Session;
 use super::dialect::{
-    Checked, Dialect, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, names_several, not_deterministic, require_lock,
+    Checked, Dialect, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, names_several, require_lock,
 };
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement, columns};
 use super::marks::{Mark, Marks};
 use super::own_commits::{OwnCommits, Reason};
 use super::rows::BYTES_MAX;
-use super::statements::{Effects, Statements, hazards_of, reads_drawn_numbers};
+use super::statements::{Effects, Statements, reads_drawn_numbers};
 use super::streak::Streak;
 use super::tables::OPEN;
 use crate::store::Kept;
 
 /// It saves the round trip in which the driver would begin the next transaction.
 const COMMIT: &str = "COMMIT AND CHAIN";
-/// A cursor `WITH HOLD` would run its query at the commit, and outlast the call.
+/// A commit runs the query of a cursor `WITH HOLD`, and this one fails. So no function can commit, by whatever driver.
+/// Unlike a deferred constraint, it is not disturbed by `SET CONSTRAINTS`.
+const GUARD: &str = "DECLARE ordain_guard NO SCROLL CURSOR WITH HOLD FOR \
+     SELECT current_setting('the function of a service must not commit')";
+/// It ends the guard, and any cursor `WITH HOLD` of a call, which would outlast the commit.
 const CLOSE_CURSORS: &str = "CLOSE ALL";
 const BOOKMARK: &str = "(SELECT bookmark FROM ordain_progress WHERE participant >= 0)";
 const ANY_SEQUENCE: &str = "(SELECT 1 FROM pg_sequence LIMIT 1)";
-const CLOCKS_AND_DICE: &str = "(?i)[[:<:]](current_(?:timestamp|time|date)[[:>:]]|localtime(?:stamp)?[[:>:]]\
-     |(?:now|(?:clock|statement|transaction)_timestamp|timeofday|random|gen_random_[a-z]+\
-     |uuid_generate_v[14][a-z]*|uuidv[47]|txid_current|pg_current_xact_id)(?= *[(]))";
+/// PostgreSQL caches 64 subtransactions of a transaction. One more would slow every reader on that server. The library's
+/// own rows take the rest.
+const SAVEPOINTS_MAX: usize = 61;
+/// If a statement of the call has timed out, this shows whether it was only waiting for another connection.
+const EXPOSE_LOCK_WAITS: &str = "SET LOCAL lock_timeout = '10ms'";
 /// A commit may empty or drop what is temporary.
 const ANY_TEMPORARY: &str =
     "(SELECT 1 FROM pg_class WHERE pg_my_temp_schema() <> 0 AND relnamespace = pg_my_temp_schema() LIMIT 1)";
@@ -103,6 +111,9 @@ struct LastRun {
     shares_savepoint: bool,
     /// Whether the transaction is surely open, and no error has aborted it.
     is_transaction_sound: bool,
+    /// Whether it is neither kept nor undone.
+    is_open: bool,
+    order: OrderNo,
 }
 
 impl LastRun {
@@ -131,6 +142,8 @@ struct Batch {
     first_sequences: Sequences,
     /// Whether its calls may go on sharing the savepoint with which it has begun.
     may_share: bool,
+    /// How many of its calls have needed no new savepoint.
+    shared_calls: usize,
     /// How many calls were kept before the innermost savepoint. A return to that undoes any others.
     kept_before_savepoint: usize,
     /// Whether that savepoint is worth keeping as a mark, as it is before a call to several shards.
@@ -150,11 +163,12 @@ pub(super) struct Postgres {
     session: Session,
     plans: Plans,
     code: SchemaCode,
+    has_read_code: bool,
+    clocks: Clocks,
     /// As they were at the savepoint.
     sequences: Sequences,
     stored_sequences: String,
-    /// The sequences that number another program's rows.
-    shared_sequences: BTreeSet<String>,
+    usage: Usage,
     /// Why calls that are rolled back would draw other values from a sequence when they run again.
     why_no_rerun: Option<String>,
     /// Whether a look-up may have left a setting of the planner in the open transaction.
@@ -164,7 +178,8 @@ pub(super) struct Postgres {
     last_run: LastRun,
     /// The query with which a batch begins.
     survey_query: String,
-    hazards_of_calls: BTreeSet<&'static str>,
+    /// The last call of which a statement has timed out.
+    timed_out: Option<OrderNo>,
     own_commits: OwnCommits,
 }
 
@@ -199,9 +214,11 @@ impl Postgres {
             plans: Plans::new(session.has_prepared()),
             session,
             code: SchemaCode::default(),
+            has_read_code: false,
+            clocks: Clocks::default(),
             sequences: Sequences::default(),
             stored_sequences: String::new(),
-            shared_sequences: BTreeSet::new(),
+            usage: Usage::default(),
             why_no_rerun: None,
             has_planner_setting: false,
             batch: Batch::default(),
@@ -210,13 +227,15 @@ impl Postgres {
                 has_named_stateful_code: false,
                 shares_savepoint: false,
                 is_transaction_sound: false,
+                is_open: false,
+                order: OrderNo::default(),
             },
             survey_query: format!(
                 "SELECT {BOOKMARK} AS bookmark, {ANY_TEMPORARY} AS temporary, {INITIAL_MODES} AS modes, \
                  {TRIGGER_CHANGES} AS triggers, {COUNT_UNLESS_CACHED} AS sequences, {SCHEMA_HASH} AS hash, \
                  {CATALOG_CHANGES} AS changes, {ANY_DEFERRED_TRIGGER} AS deferring"
             ),
-            hazards_of_calls: BTreeSet::new(),
+            timed_out: None,
             own_commits: OwnCommits::default(),
         })
     }
@@ -258,7 +277,7 @@ impl Postgres {
 
     /// The value for [`Self::why_no_rerun`].
     fn find_why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
-        if let Some(name) = self.shared_sequences.first() {
+        if let Some(name) = self.usage.shared.first() {
             return Ok(Some(format!(
                 "sequence `{name}` cannot be reset: it was used for rows inserted outside your function. Insert rows \
                  only through calls"
@@ -331,7 +350,7 @@ impl Postgres {
         let (lock, savepoint) = (lock.inlined(), self.new_savepoint());
         // Some drivers give only the last statement's result, so a query tells whether the lock has changed its row.
         let bookmark =
-            host.value(&format!("ROLLBACK AND CHAIN; {update}; {COMMIT}; {lock}; {savepoint}; SELECT {BOOKMARK}"))?;
+            host.value(&format!("ROLLBACK AND CHAIN; {update}; {COMMIT}; {lock}; {GUARD}; {savepoint}; SELECT {BOOKMARK}"))?;
         require_lock(bookmark.is_some_and(|bookmark| bookmark.starts_with(OPEN)))
     }
 
@@ -367,16 +386,16 @@ impl Postgres {
     }
 
     /// Keeps a call that may have changed more than rows. Checks its deferred constraints, releases its savepoint, and
-    /// resets the session: settings, cursors, and the values that it remembers of SQL sequences (`FORGET_NUMBERS`).
+    /// resets the session: its settings, and the values that it remembers of SQL sequences (`FORGET_NUMBERS`).
     fn keep_with_unknown_effects(&mut self, host: &mut dyn Host) -> Sql<()> {
         // Deferred triggers come first: they may need the call's settings, and may call `nextval`.
         let check = check_constraints(self.batch.has_deferred_triggers);
-        let steps = [check, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
+        let steps = [check, &self.session.settings.restore(), RELEASE, FORGET_NUMBERS];
         let found = self.reset_session_after(host, &steps.join("; "))?;
         self.plans.on_kept(found.catalog_changes);
         self.batch.has_ended = true;
         // Its savepoint is released, so the call can no longer be undone alone, and an error here is fatal.
-        self.sequences = Sequences::read_if(host, found.has_sequences).map_err(Exception::fatal)?;
+        self.sequences.read_again(host, found.has_sequences).map_err(Exception::fatal)?;
         Ok(())
     }
 
@@ -401,7 +420,11 @@ impl Postgres {
     fn learn_schema(&mut self, host: &mut dyn Host) -> Sql<()> {
         let extensions = self.session.settings.read_extensions(host)?;
         self.code = SchemaCode::read(host, extensions)?;
+        self.has_read_code = true;
         self.session.settings.learn_schema(&self.code.sources);
+        let mut pieces = std::mem::take(&mut self.code.pieces);
+        pieces.extend(self.session.pieces());
+        self.clocks.learn(pieces);
         Ok(())
     }
 
@@ -434,9 +457,18 @@ impl Postgres {
         }
         for text in texts {
             self.session.learn(text);
-            self.hazards_of_calls.extend(hazards_of(text));
         }
         Ok(())
+    }
+
+    /// Why a run must not count, even if the function has returned.
+    fn find_failure(&mut self, statements: Statements, must_run_alone: bool) -> Option<Exception> {
+        if let Some(refusal) = statements.texts.iter().find_map(|text| self.clocks.refusal(text)) {
+            return Some(Exception::found(refusal));
+        }
+        // The function may have caught an error that only this replica meets, or that only a shared commit causes.
+        let mut errors = statements.errors.into_iter();
+        errors.find(Exception::is_local).or_else(|| must_run_alone.then(|| Exception::found("the call must run alone")))
     }
 
     /// Whether the schema's code may have used `random()` in the run that has just ended.
@@ -470,38 +502,26 @@ impl Dialect for Postgres {
         let stored = format!("SELECT sequences FROM ordain_state WHERE sequences_at = {BOOKMARK}");
         self.stored_sequences = host.value(&stored)?.unwrap_or_default();
         self.sequences = Sequences::read(host)?;
-        self.sequences.restore(host, &self.stored_sequences, &mut self.shared_sequences)?;
+        self.sequences.restore(host, &self.stored_sequences, &mut self.usage)?;
         if let Some(update) = self.store_sequences() {
             host.run(&update)?;
         }
+        self.batch.first_sequences = self.sequences.clone();
         self.why_no_rerun = self.find_why_no_rerun(host)?;
         host.run(&format!("{FORGET_NUMBERS}; {CLOSE_CURSORS}"))
     }
 
+    fn set_local_tables(&mut self, names: &[String]) {
+        self.clocks.local_tables = names.to_vec();
+    }
+
     fn hazards(&mut self, host: &mut dyn Host) -> Sql<Vec<String>> {
+        if !self.has_read_code {
+            self.learn_schema(host)?;
+        }
         let mut hazards = host.query(NOT_UNDONE)?.concat();
-        let sources = format!("SELECT place, substring(code FROM '{CLOCKS_AND_DICE}') AS source FROM {SCHEMA_CODE}");
-        for [place, source] in host.rows(&format!("SELECT * FROM ({sources}) AS found WHERE source IS NOT NULL"))? {
-            hazards.push(not_deterministic(&place, &source));
-        }
-        let about_settings =
-            format!("SELECT place, code FROM {SCHEMA_CODE} WHERE code ~* 'current_setting|set_config'");
-        for [place, code] in host.rows(&about_settings)? {
-            hazards.extend(hazards_of(&code).map(|hazard| format!("in {place}, {hazard}")));
-        }
+        hazards.extend(self.clocks.warnings());
         hazards.extend(self.session.settings.hazard());
-        if let Some(zone) = host.value("SHOW timezone")?.filter(|zone| !zone.ends_with("UTC") && zone != "GMT") {
-            hazards.push(format!(
-                "this connection's time zone is {zone}. Replicas in different time zones may compute different \
-                 results, so give all replicas the same time zone, preferably UTC"
-            ));
-        }
-        if host.value("SHOW synchronous_commit")?.is_some_and(|mode| mode == "off") {
-            let text = "this connection has `synchronous_commit = off`, so a crash of the database can lose calls that \
-                were answered, and that the servers no longer keep. Turn the setting on for the replica";
-            hazards.push(text.to_owned());
-        }
-        hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));
         Ok(hazards)
     }
 
@@ -509,14 +529,14 @@ impl Dialect for Postgres {
     /// savepoint. Then catches up with what other connections have done to the schema and the SQL sequences.
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
         let end_look_up = if std::mem::take(&mut self.has_planner_setting) { "COMMIT AND CHAIN; " } else { "" };
-        host.run_command(&format!("{end_look_up}{}; {}", lock.inlined(), self.new_savepoint()))?;
+        host.run_command(&format!("{end_look_up}{}; {GUARD}; {}", lock.inlined(), self.new_savepoint()))?;
         let survey = self.survey(host)?;
         require_lock(survey.has_lock)?;
         self.plans.on_begin(&survey.schema_hash, survey.catalog_changes);
 
         // SQL sequences must give the same values at all replicas, so set back what other connections have drawn.
         let before = std::mem::replace(&mut self.sequences, Sequences::read_if(host, survey.sequence_count != "0")?);
-        self.sequences.undo_others(host, &before, &mut self.shared_sequences)?;
+        self.sequences.undo_others(host, &before, &mut self.usage)?;
 
         if self.sequences.text() != self.stored_sequences {
             // Another connection has made or moved a sequence. Recovery from a crash restores the stored positions, so
@@ -529,7 +549,7 @@ impl Dialect for Postgres {
             has_deferred_triggers: survey.has_deferred_triggers,
             trigger_changes: survey.trigger_changes,
             has_plain_sequences: self.sequences.can_rewind_all(&survey.sequence_count)
-                && self.shared_sequences.is_empty(),
+                && self.usage.shared.is_empty(),
             first_sequences: self.sequences.clone(),
             // The first one always stays, since a rollback of the whole transaction costs much more.
             is_savepoint_wanted: true,
@@ -564,6 +584,11 @@ impl Dialect for Postgres {
             self.learn_schema(host)?;
         }
         self.session.before_run(host, call)?;
+        if self.timed_out == Some(call.order) {
+            host.run(EXPOSE_LOCK_WAITS)?;
+        }
+        self.last_run.is_open = true;
+        self.last_run.order = call.order;
         host.allow_prepared(self.may_prepare())
     }
 
@@ -575,7 +600,8 @@ impl Dialect for Postgres {
     /// - It may have read, by `currval` or `lastval`, a sequence value that an earlier call has drawn.
     /// - It may have used outdated query plans, or prepared statements after a stored function has changed the schema.
     /// - It has made a constraint while the modes were imitated.
-    fn after_run(&mut self, host: &mut dyn Host, raised: Option<&Exception>) -> Sql<Run> {
+    /// - It has used a sequence that has yet to be set back.
+    fn after_run(&mut self, host: &mut dyn Host, raised: Option<&Exception>, kept: usize) -> Sql<Run> {
         let could_prepare = self.may_prepare();
         let statements = host.statements()?;
         self.note_statements(host, &statements)?;
@@ -593,9 +619,21 @@ impl Dialect for Postgres {
             Err(error) if !error.is_local() => false,
             answer => answer?,
         };
-        let must_repeat = self.session.has_learned() || may_have_read_others || has_prepared_wrongly || has_wrong_modes;
-        let so_far = if must_repeat { Run::Again } else { Run::Counts };
-        self.plans.after_run(host, so_far, self.last_run.effects(), raised)
+        let has_used_stray = self.sequences.find_used_strays(host, &statements.texts, &mut self.usage)?;
+        let is_repeated = self.session.has_learned()
+            || may_have_read_others
+            || has_prepared_wrongly
+            || has_wrong_modes
+            || has_used_stray;
+        let has_failed = raised.is_some_and(|raised| raised.decline().is_none());
+        let has_caught_error = !statements.errors.is_empty() && !has_failed;
+        if self.plans.must_repeat(host, is_repeated, self.last_run.effects(), has_caught_error)? {
+            return Ok(Run::Again);
+        }
+        if statements.errors.iter().chain(raised).any(Exception::is_timeout) {
+            self.timed_out = Some(self.last_run.order);
+        }
+        Ok(self.find_failure(statements, has_caught_error && kept > 0).map_or(Run::Counts, Run::Fails))
     }
 
     /// What this does to the constraints' modes ends in `undo`.
@@ -616,16 +654,22 @@ impl Dialect for Postgres {
         if let Some(reason) = self.last_run.reason_for_commit.clone() {
             // The call may have left state that only a commit ends, such as a `SET LOCAL`.
             self.keep_with_unknown_effects(host)?;
+            self.last_run.is_open = false;
             self.own_commits.note(host, &reason);
             return Ok(Kept::Last);
         }
         // A new savepoint after each call costs a round trip. After a long streak of successful calls it is skipped, at
         // the risk that a failure undoes the whole batch. A batch that has a savepoint for each call stays that way.
-        if !(self.batch.may_share && self.streak.is_long()) {
+        if self.batch.may_share && self.streak.is_long() {
+            self.batch.shared_calls += 1;
+        } else {
             self.keep_rows(host, kept)?;
         }
+        self.last_run.is_open = false;
         self.streak.extend();
-        Ok(Kept::Shared)
+        let is_full = kept + 1 - self.batch.shared_calls >= SAVEPOINTS_MAX;
+        let has_lock_timeout = self.timed_out == Some(self.last_run.order);
+        Ok(if is_full || has_lock_timeout { Kept::Last } else { Kept::Shared })
     }
 
     fn undo(&mut self, host: &mut dyn Host, kept: usize) -> Sql<Undo> {
@@ -640,11 +684,10 @@ impl Dialect for Postgres {
             self.plans.on_undone(found.catalog_changes);
             self.has_needed_modes = true;
         }
-        if !self.sequences.is_empty() {
-            self.sequences.rewind(host).map_err(Exception::fatal)?;
-            host.run(FORGET_NUMBERS)?;
-        }
+        self.last_run.is_open = false;
+        self.sequences.rewind(host, &mut self.usage).map_err(Exception::fatal)?;
         if self.is_shared(kept) {
+            self.batch.shared_calls = 0;
             self.streak.note_lost_batch();
             self.plans.on_rows_rolled_back();
             return Ok(Undo::WithEarlierCalls);
@@ -676,13 +719,14 @@ impl Dialect for Postgres {
         // Each savepoint is undone before its release, since a release would forget the modes that it has saved.
         let inner = format!("{ROLL_BACK}; {RELEASE}; ").repeat(levels);
         host.run_command(&format!("{inner}{ROLL_BACK}; {}", self.remember_modes))?;
-        self.sequences.rewind_to(host, &mark.state, &mut self.shared_sequences)?;
+        self.sequences.rewind_to(host, &mark.state, &mut self.usage)?;
         self.plans.on_rows_rolled_back();
         self.batch.kept_before_savepoint = mark.kept;
+        self.batch.shared_calls = self.batch.shared_calls.min(mark.kept);
         self.batch.is_savepoint_wanted = true;
         self.batch.are_modes_imitated &= mark.kept > 0;
         self.batch.has_forgetful_savepoint &= mark.kept > 0;
-        self.batch.has_plain_sequences &= self.shared_sequences.is_empty();
+        self.batch.has_plain_sequences &= self.usage.shared.is_empty();
         Ok(Some(mark.kept))
     }
 
@@ -698,12 +742,20 @@ impl Dialect for Postgres {
 
     fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
         host.rollback()?;
+        self.streak.end();
         self.plans.on_lost_batch();
-        self.sequences.rewind_to(host, &self.batch.first_sequences, &mut self.shared_sequences)
+        if std::mem::take(&mut self.last_run.is_open) {
+            // A rollback ends no advisory lock, drops no prepared statement, and moves no sequence.
+            self.reset_session_after(host, CLOSE_CURSORS)?;
+            self.sequences.rewind(host, &mut self.usage)?;
+        }
+        self.sequences.rewind_to(host, &self.batch.first_sequences, &mut self.usage)
     }
 
     fn commit(&mut self, host: &mut dyn Host, writes: &[Statement]) -> Sql<()> {
         self.catch_up_with_sequences(host)?;
+        // A rollback that comes before the next batch has begun must not go behind this commit.
+        self.batch.first_sequences = self.sequences.clone();
         let mut text = String::new();
         for write in writes.iter().map(Statement::inlined).chain(self.store_sequences()) {
             if text.len() > BYTES_MAX {
@@ -711,6 +763,6 @@ impl Dialect for Postgres {
             }
             text.extend([&write, "; "]);
         }
-        host.run_command(&(text + COMMIT))
+        host.run_command(&format!("{text}{CLOSE_CURSORS}; {COMMIT}"))
     }
 }

@@ -6,7 +6,7 @@
 //! **How a migration shows.** Each batch compares a hash of the schema, since another connection may have changed it.
 //! Within a batch that would be too slow, so the connection's count of changed catalog rows tells when to look. That
 //! count also shows a migration that was undone.
-use crate::sql::dialect::{RELEASE, ROLL_BACK, Run, SAVEPOINT};
+use crate::sql::dialect::{RELEASE, ROLL_BACK, SAVEPOINT};
 use crate::sql::faults::Exception;
 use crate::sql::host::{Host, Sql};
 use crate::sql::statements::Effects;
@@ -141,14 +141,14 @@ impl Plans {
         self.has_functions || self.has_prepared
     }
 
-    /// Judges the run that has just ended. `so_far` is what other reasons say of it.
-    pub(super) fn after_run(
+    /// Whether the run that has just ended must be repeated. `is_repeated` says that it is for other reasons.
+    pub(super) fn must_repeat(
         &mut self,
         host: &mut dyn Host,
-        so_far: Run,
+        is_repeated: bool,
         effects: Effects,
-        raised: Option<&Exception>,
-    ) -> Sql<Run> {
+        has_caught_error: bool,
+    ) -> Sql<bool> {
         let has_inherited_plans = self.has_last_run_left_plans;
         // A run that only reads and writes rows leaves its plans for the next run.
         self.has_last_run_left_plans = effects == Effects::Rows;
@@ -158,35 +158,31 @@ impl Plans {
         let may_have_changed_settings = effects == Effects::Any;
         // `keep_constants` only asks whether there are any stored functions or prepared statements with such plans.
         let may_have_misread = has_inherited_plans && may_have_changed_settings && self.keep_constants();
-        if so_far == Run::Again || may_have_misread {
+        if is_repeated || may_have_misread {
             // This return forgets `were_renewed`, but cannot recur for ever. The next run has what the caller found
             // lacking, and a run that may have changed settings leaves no plans to inherit.
-            return Ok(Run::Again);
+            return Ok(true);
         }
         // Plans are not renewed twice in a row, or a migration, which outdates them in each run, would run for ever.
-        if !were_renewed && self.were_stale(host, effects, raised)? {
+        if !were_renewed && self.were_stale(host, effects, has_caught_error)? {
             self.state = State::Stale;
             self.are_renewed_for_call = true;
-            return Ok(Run::Again);
+            return Ok(true);
         }
-        Ok(Run::Counts)
+        Ok(false)
     }
 
     /// Whether the run that has just ended may have used what was compiled for another schema.
-    fn were_stale(&self, host: &mut dyn Host, effects: Effects, raised: Option<&Exception>) -> Sql<bool> {
-        if let Some(raised) = raised {
-            return Ok(raised.is_stale_plan());
-        }
+    fn were_stale(&self, host: &mut dyn Host, effects: Effects, has_caught_error: bool) -> Sql<bool> {
         let keeps_types = self.has_cached_column_types || self.has_prepared;
         // Plans are refreshed before each run, so only this run's own migration can have outdated them. A run that has
         // only changed rows is no migration.
-        if effects == Effects::Rows || !keeps_types {
+        if effects == Effects::Rows || !(keeps_types || has_caught_error) {
             return Ok(false);
         }
         match self.is_outdated(host) {
-            // A local error is this replica's own fault, such as a full disk, and stops it. Any other means that the
-            // function has caught an error of the database. The next step fails for the same reason.
-            Err(error) if !error.is_local() => Ok(false),
+            // An error has aborted the transaction. If the function has raised it, the connection is restored anyway.
+            Err(error) if !error.is_local() => Ok(has_caught_error),
             is_outdated => is_outdated,
         }
     }
@@ -230,6 +226,7 @@ impl Plans {
             ["DISCARD PLANS", RELEASE, SAVEPOINT, ROLL_BACK, remember_modes, "DEALLOCATE ALL"].map(String::from),
         );
         host.run(&steps.join("; "))?;
+        host.forget_schema()?;
         self.catalog_changes = read(host, CATALOG_CHANGES)?;
         Ok(schema)
     }

@@ -8,32 +8,39 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::bodies;
+use super::clocks::{Piece, Usage};
 use crate::sql::host::{Host, Sql};
 use crate::sql::statements::{identifiers, reads_drawn_numbers, stateful_word, uses_random};
 
-/// The schema's expressions and functions. Oids below 16384 are PostgreSQL's own. The owner is a table's oid or a
-/// function's name. A domain has none, since any column may have it as its type.
-pub(super) const SCHEMA_CODE: &str = "( \
-       SELECT format('the default of `%s.%I`', adrelid::regclass, attname), pg_get_expr(adbin, adrelid), \
-           adrelid, NULL::name, 'expression'::text \
-         FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) \
+/// The schema's expressions and functions. Oids below 16384 are PostgreSQL's own. The owner is a table or a function. A
+/// domain has none, since any column may have it as its type. `usage` names a [`Usage`], or a column after a dot.
+const SCHEMA_CODE: &str = "SELECT place, coalesce(proname, relname) AS owner, kind, code, usage, nspname, \
+       CASE WHEN to_regclass(quote_ident(relname)) <> pg_class.oid THEN 'hidden' END AS mark \
+     FROM (SELECT format('the default of `%s.%I`', attrelid::regclass, attname), \
+           coalesce(pg_get_expr(adbin, adrelid), typdefault), attrelid, 0::oid, 'expression'::text, '.' || attname \
+         FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid \
+           LEFT JOIN pg_attrdef ON (attrelid, attnum) = (adrelid, adnum) WHERE attrelid >= 16384 \
        UNION ALL SELECT format('function `%I`', proname), concat_ws('; ', pg_get_expr(proargdefaults, 0), \
-           CASE WHEN prosrc = '' THEN pg_get_functiondef(pg_proc.oid) ELSE prosrc END), 0, proname, \
+           CASE WHEN prosrc = '' THEN pg_get_functiondef(pg_proc.oid) ELSE prosrc END), 0, pg_proc.oid, \
            CASE WHEN lanname NOT IN ('sql', 'plpgsql', 'internal') OR 'refcursor'::regtype = ANY (proargtypes) \
-             THEN 'opaque' WHEN prosrc = '' THEN 'expression' ELSE 'body' END \
+             THEN 'opaque' WHEN prosrc = '' THEN 'expression' ELSE 'body' END, 'call' \
          FROM pg_proc JOIN pg_language ON pg_language.oid = prolang WHERE pg_proc.oid >= 16384 AND probin IS NULL \
-       UNION ALL SELECT format('the view or a rule of `%s`', ev_class::regclass), pg_get_ruledef(oid), \
-           ev_class, NULL, 'expression' FROM pg_rewrite WHERE oid >= 16384 \
+       UNION ALL SELECT format('the view or a rule of `%s`', ev_class::regclass), pg_get_ruledef(pg_rewrite.oid), \
+           ev_class, 0, 'expression', CASE WHEN relkind = 'm' THEN NULL WHEN ev_type = '1' THEN 'name' ELSE 'write' END \
+         FROM pg_rewrite JOIN pg_class ON pg_class.oid = ev_class WHERE pg_rewrite.oid >= 16384 \
        UNION ALL SELECT format('policy `%I`', polname), \
            concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid)), \
-           polrelid, NULL, 'expression' FROM pg_policy \
-       UNION ALL SELECT format('trigger `%I`', tgname), pg_get_triggerdef(oid), tgrelid, NULL, 'expression' \
+           polrelid, 0, 'expression', CASE WHEN row_security_active(polrelid) THEN 'name' END FROM pg_policy \
+       UNION ALL SELECT format('trigger `%I`', tgname), pg_get_triggerdef(oid), tgrelid, 0, 'expression', 'write' \
          FROM pg_trigger WHERE NOT tgisinternal \
-       UNION ALL SELECT format('domain `%I`', typname), typdefault, 0, NULL, 'expression' \
+       UNION ALL SELECT format('domain `%I`', typname), typdefault, 0, 0, 'expression', NULL \
          FROM pg_type WHERE oid >= 16384 \
-       UNION ALL SELECT format('constraint `%I`', conname), pg_get_constraintdef(oid), conrelid, NULL, 'expression' \
-         FROM pg_constraint WHERE oid >= 16384 AND contype = 'c' \
-     ) AS parts (place, code, owning_table, owning_function, kind)";
+       UNION ALL SELECT format('constraint `%I`', conname), pg_get_constraintdef(oid), conrelid, 0, 'expression', \
+           'write' FROM pg_constraint WHERE oid >= 16384 AND contype = 'c' \
+     ) AS parts (place, code, owning_table, owning_function, kind, usage) \
+       LEFT JOIN pg_class ON pg_class.oid = owning_table LEFT JOIN pg_proc ON pg_proc.oid = owning_function \
+       LEFT JOIN pg_namespace ON pg_namespace.oid = coalesce(pronamespace, relnamespace) \
+     WHERE code IS NOT NULL";
 /// What leads from an owner to another name without any code: inheritance and partitions, the actions of foreign keys,
 /// and aggregates. A function behind an operator, a cast, an index or the like can run without being named at all.
 const LINKS: &str = "SELECT parent.relname, child.relname \
@@ -62,15 +69,13 @@ struct Part {
 impl Part {
     /// From a row of [`SCHEMA_CODE`].
     fn new(place: String, owner: &str, kind: &str, source: &str) -> Self {
-        let runnable = bodies::runnable_part(source);
-        let is_stateful = match (kind, &runnable) {
-            ("body", Some(code)) => bodies::is_stateful(code),
+        let code = bodies::runnable_part(source);
+        let is_stateful = match kind {
+            "body" => bodies::is_stateful(&code),
             // An expression has no commands. Its definition may begin with one, such as `CREATE TRIGGER`.
-            ("expression", Some(code)) => stateful_word(code).is_some(),
-            ("expression", None) => stateful_word(&source.to_ascii_lowercase()).is_some(),
+            "expression" => stateful_word(&code).is_some(),
             _ => true,
         };
-        let code = runnable.unwrap_or_else(|| source.to_ascii_lowercase());
         Self { place, owner: owner.to_ascii_lowercase(), code, is_stateful }
     }
 
@@ -149,6 +154,8 @@ fn names_in(code: &str) -> impl Iterator<Item = &str> {
 pub(super) struct SchemaCode {
     /// All of it, as it was written.
     pub(super) sources: Vec<String>,
+    /// The pieces that a statement can run by a name.
+    pub(super) pieces: Vec<Piece>,
     /// Code that may do more than change rows.
     pub(super) stateful: Reach,
     /// Code that uses `random()`.
@@ -162,15 +169,19 @@ pub(super) struct SchemaCode {
 impl SchemaCode {
     /// `extensions` names the functions of extensions that may have side effects.
     pub(super) fn read(host: &mut dyn Host, extensions: &BTreeSet<String>) -> Sql<Self> {
-        let query = format!(
-            "SELECT place, coalesce(owning_function, relname) AS owner, kind, code \
-             FROM {SCHEMA_CODE} LEFT JOIN pg_class ON pg_class.oid = owning_table WHERE code IS NOT NULL"
-        );
         let mut parts: Vec<_> = extensions.iter().map(|function| Part::of_extension(function)).collect();
         let mut sources = Vec::new();
-        for [place, owner, kind, source] in host.rows(&query)? {
-            parts.push(Part::new(place, &owner, &kind, &source));
-            sources.push(source);
+        let mut pieces = Vec::new();
+        for [place, owner, kind, code, usage, schema, mark] in host.rows(SCHEMA_CODE)? {
+            parts.push(Part::new(place.clone(), &owner, &kind, &code));
+            sources.push(code.clone());
+            let usage = match usage.as_str() {
+                "call" => Some(Usage::Call),
+                "name" => Some(Usage::Name),
+                "write" => Some(Usage::Write),
+                other => other.strip_prefix('.').map(|column| Usage::Default(column.to_owned())),
+            };
+            pieces.extend(usage.map(|usage| Piece { place, usage, owner, schema, is_hidden: !mark.is_empty(), code }));
         }
         for [owner, target] in host.rows(&format!("SELECT * FROM ({LINKS}) AS links (owner, target)"))? {
             parts.push(Part::link(&owner, &target));
@@ -181,6 +192,7 @@ impl SchemaCode {
             mentions_random: sources.iter().any(|source| uses_random(source)),
             drawn_numbers: Reach::of(&parts, |part| reads_drawn_numbers(&part.code)),
             sources,
+            pieces,
         })
     }
 }

@@ -3,12 +3,16 @@
 //! A rollback does not take their numbers back, and a crash skips some. So their positions are noted after each call
 //! and stored with each commit, and set back after an undo, at the start, and if another connection has moved them.
 //!
+//! **Invariant**: a sequence is set back only once this process has seen a call use it. Any other may be another
+//! program's. It stays where it is, as a *stray*, and the first call that uses it is undone and runs again.
+//!
 //! **Format.** `ordain_state.sequences` has a word `NAME:VALUE:IS_CALLED` for each. The name is qualified and in
 //! hexadecimal. Unlike an oid, it is the same in a copy from `pg_dump`.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sql::faults::Exception;
 use crate::sql::host::{Host, Sql, parse};
+use crate::sql::tokens::tokens;
 
 /// Forgets `currval`, `lastval` and cached numbers, which a restart would lose.
 pub(super) const FORGET_NUMBERS: &str = "DISCARD SEQUENCES";
@@ -47,7 +51,20 @@ struct Sequence {
     oid: u32,
     /// It changes if the sequence is restarted or made anew, but not by `nextval` or `setval`.
     file: String,
+    /// Where the next call must find it.
     position: Position,
+    /// Where it really is, if it is a stray.
+    strayed_to: Option<Position>,
+}
+
+/// What is known of who uses the sequences.
+#[derive(Default)]
+pub(super) struct Usage {
+    /// The oids of those that a call has used.
+    by_calls: BTreeSet<u32>,
+    /// The names of those that number another program's rows. They are never set back, since they would then give out
+    /// those rows' values again.
+    pub(super) shared: BTreeSet<String>,
 }
 
 /// The sequences that this replica may set, by their names in hexadecimal.
@@ -66,7 +83,7 @@ impl Sequences {
                 // Only the sequence itself knows where it will begin.
                 unused.push(format!("SELECT '{key}'::text, last_value FROM {name}"));
             }
-            sequences.insert(key, Sequence { name, oid: parse(&oid)?, file, position });
+            sequences.insert(key, Sequence { name, oid: parse(&oid)?, file, position, strayed_to: None });
         }
         for queries in unused.chunks(100) {
             for [key, first] in host.rows(&queries.join(" UNION ALL "))? {
@@ -81,6 +98,41 @@ impl Sequences {
     /// Saves the queries if the database is known to have none.
     pub(super) fn read_if(host: &mut dyn Host, has_any: bool) -> Sql<Self> {
         if has_any { Self::read(host) } else { Ok(Self::default()) }
+    }
+
+    /// Reads them after a call that may have changed them in any way, but has drawn from no stray.
+    pub(super) fn read_again(&mut self, host: &mut dyn Host, has_any: bool) -> Sql<()> {
+        let before = std::mem::replace(self, Self::read_if(host, has_any)?);
+        for now in self.0.values_mut() {
+            let Some(stray) = before.strays().find(|stray| stray.file == now.file) else { continue };
+            // Only `setval` leaves a sequence elsewhere without marking it as called.
+            if now.position.is_called || now.position == stray.real_position() {
+                now.strayed_to = stray.strayed_to;
+                now.position = stray.position;
+            }
+        }
+        Ok(())
+    }
+
+    fn strays(&self) -> impl Iterator<Item = &Sequence> {
+        self.0.values().filter(|sequence| sequence.strayed_to.is_some())
+    }
+
+    /// Whether the run that has just ended has used a stray, which [`Self::rewind`] then sets back.
+    pub(super) fn find_used_strays(&self, host: &mut dyn Host, texts: &[String], usage: &mut Usage) -> Sql<bool> {
+        if self.strays().next().is_none() {
+            return Ok(false);
+        }
+        let mut used = match find_used(host, self.strays()) {
+            // An error of the call has aborted the transaction. `rewind` follows, and asks again.
+            Err(error) if !error.is_local() => Vec::new(),
+            used => used?,
+        };
+        // A query can also read a sequence like a table.
+        let is_named = |stray: &&Sequence| texts.iter().any(|text| stray.is_named_in(text));
+        used.extend(self.strays().filter(is_named).map(|stray| stray.oid));
+        usage.by_calls.extend(&used);
+        Ok(!used.is_empty())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -115,7 +167,7 @@ impl Sequences {
         let last_values = last_values.trim_matches(['{', '}']).split(',');
         for (sequence, last) in self.0.values_mut().zip(last_values) {
             // NULL means that the sequence has given out no number from its position, which therefore stays.
-            if last != "NULL" {
+            if last != "NULL" && sequence.strayed_to.is_none() {
                 sequence.position = Position { value: parse(last)?, is_called: true };
             }
         }
@@ -123,50 +175,47 @@ impl Sequences {
     }
 
     /// Sets back what an undone call has moved.
-    pub(super) fn rewind(&self, host: &mut dyn Host) -> Sql<()> {
-        for (key, now) in Self::read(host)?.0 {
-            let Some(before) = self.0.get(&key).filter(|before| before.position != now.position) else { continue };
-            let set = now.setval(before.position);
-            if now.position.is_called {
-                // `currval` fails unless this call has drawn a number. Another connection's numbers stay drawn.
-                host.run(&format!(
-                    "DO 'BEGIN PERFORM currval({}); PERFORM {set}; \
-                     EXCEPTION WHEN object_not_in_prerequisite_state THEN NULL; END'",
-                    now.oid
-                ))?;
-            } else {
-                // A draw would have marked it as called. So it was set or restarted, which `currval` does not show.
-                host.query(&format!("SELECT {set}"))?;
+    pub(super) fn rewind(&mut self, host: &mut dyn Host, usage: &mut Usage) -> Sql<()> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let mut moved = Self::read(host)?;
+        moved.0.retain(|key, now| self.0.get(key).is_some_and(|before| before.position != now.position));
+        let drawn = find_used(host, moved.0.values())?;
+        for (key, sequence) in &mut self.0 {
+            let now = moved.0.get(key).map_or(sequence.position, |now| now.position);
+            // A draw would have marked it as called. So it was set, which `currval` does not show.
+            let was_set = !now.is_called && now != sequence.real_position();
+            let is_used_stray = sequence.strayed_to.is_some() && usage.by_calls.contains(&sequence.oid);
+            // Numbers that only another connection has drawn stay drawn.
+            if drawn.contains(&sequence.oid) || was_set || is_used_stray {
+                usage.by_calls.insert(sequence.oid);
+                sequence.set(host, sequence.position)?;
             }
         }
-        Ok(())
+        host.run(FORGET_NUMBERS)
     }
 
     /// Sets back what several calls have moved, once they are rolled back. `self` has the positions after the last of
-    /// them, and `before` those before the first. `shared` is as for [`Self::undo_others`].
-    pub(super) fn rewind_to(&mut self, host: &mut dyn Host, before: &Self, shared: &mut BTreeSet<String>) -> Sql<()> {
+    /// them, and `before` those before the first.
+    pub(super) fn rewind_to(&mut self, host: &mut dyn Host, before: &Self, usage: &mut Usage) -> Sql<()> {
         let mut now = Self::read_if(host, !before.is_empty())?;
-        let mut statements = Vec::new();
         for (key, sequence) in &mut now.0 {
             let Some(before) = before.0.get(key).filter(|before| before.file == sequence.file) else { continue };
             // A call may have renamed, dropped or restarted it. Its last known position then says nothing.
             let last_known = self.0.get(key).filter(|known| known.file == sequence.file);
-            let has_other_moved_it = last_known.is_some_and(|known| known.position != sequence.position);
-            if sequence.position != before.position && !has_other_moved_it {
-                statements.push(format!("SELECT {}", sequence.setval(before.position)));
-                sequence.position = before.position;
+            if last_known.is_some_and(|known| known.real_position() != sequence.position) {
+                sequence.undo_other(host, before, usage)?;
+            } else {
+                sequence.set_back(host, before.position, usage)?;
             }
         }
-        if !statements.is_empty() {
-            host.query(&format!("{}; {FORGET_NUMBERS}; SELECT 1", statements.join("; ")))?;
-        }
-        now.undo_others(host, before, shared)?;
         *self = now;
-        Ok(())
+        if self.is_empty() { Ok(()) } else { host.run(FORGET_NUMBERS) }
     }
 
-    /// Sets all back to the positions of the last commit. Those that number other rows are added to `shared` instead.
-    pub(super) fn restore(&mut self, host: &mut dyn Host, stored: &str, shared: &mut BTreeSet<String>) -> Sql<()> {
+    /// Returns to the positions of the last commit, except for the sequences that have numbered other rows since.
+    pub(super) fn restore(&mut self, host: &mut dyn Host, stored: &str, usage: &mut Usage) -> Sql<()> {
         for word in stored.split_whitespace() {
             let [key, value, is_called] = word.split(':').collect::<Vec<_>>()[..] else {
                 return Err(Exception::found(
@@ -176,9 +225,9 @@ impl Sequences {
             let stored = Position { value: parse(value)?, is_called: parse(is_called)? };
             let Some(sequence) = self.0.get_mut(key).filter(|it| it.position != stored) else { continue };
             if sequence.has_rows_after(host, stored)? {
-                sequence.add_to(host, shared);
+                sequence.add_to(host, &mut usage.shared);
             } else {
-                sequence.set(host, stored)?;
+                sequence.set_back(host, stored, usage)?;
             }
         }
         Ok(())
@@ -186,30 +235,12 @@ impl Sequences {
 
     /// Sets back the SQL sequences that other connections have moved, so that calls draw the same values at all
     /// replicas. `self` has the present positions, and `before` those of this replica's last commit.
-    ///
-    /// `shared` names the sequences with which another program has numbered rows. They are never set back, since they
-    /// would then give out those rows' values again. Each such sequence that is found here is added to `shared`.
-    pub(super) fn undo_others(&mut self, host: &mut dyn Host, before: &Self, shared: &mut BTreeSet<String>) -> Sql<()> {
+    pub(super) fn undo_others(&mut self, host: &mut dyn Host, before: &Self, usage: &mut Usage) -> Sql<()> {
         for (key, sequence) in &mut self.0 {
             // A sequence that is new, or has a new file, comes from a migration, which stays in force.
-            let Some(before) = before.0.get(key).filter(|before| before.file == sequence.file) else { continue };
-            if before.position == sequence.position || shared.contains(&sequence.name) {
-                continue;
+            if let Some(before) = before.0.get(key).filter(|before| before.file == sequence.file) {
+                sequence.undo_other(host, before, usage)?;
             }
-            // Another connection's open transaction may have rows that do not show yet. It is looked for before the
-            // committed rows, so that a transaction which commits between the two checks is not missed.
-            if sequence.is_in_use(host)? || sequence.has_rows_after(host, before.position)? {
-                sequence.add_to(host, shared);
-                continue;
-            }
-            sequence.set(host, before.position)?;
-            // `setval` may also set this connection's `currval`, which the next call must not see.
-            host.run(FORGET_NUMBERS)?;
-            host.warn(&format!(
-                "another connection has moved sequence `{}`, so the replica is resetting it; change the sequence only \
-                 through calls",
-                sequence.name
-            ));
         }
         Ok(())
     }
@@ -221,14 +252,76 @@ impl Sequences {
     }
 }
 
+/// The oids of those among `sequences` that this connection has drawn from since [`FORGET_NUMBERS`], or has altered.
+fn find_used<'a>(host: &mut dyn Host, sequences: impl Iterator<Item = &'a Sequence>) -> Sql<Vec<u32>> {
+    let known: Vec<_> = sequences.map(|it| format!("({}::oid, {}::oid)", it.oid, it.file)).collect();
+    if known.is_empty() {
+        return Ok(Vec::new());
+    }
+    // `currval` fails unless this connection has drawn a number. A `DO` block can pass on its result only in a setting.
+    let query = format!(
+        "DO $ordain$ DECLARE id oid; file oid; used text := ''; BEGIN \
+           FOR id, file IN VALUES {} LOOP BEGIN \
+             IF pg_relation_filenode(id) = file THEN PERFORM currval(id); END IF; used := used || ' ' || id; \
+           EXCEPTION WHEN object_not_in_prerequisite_state OR insufficient_privilege THEN NULL; END; END LOOP; \
+           PERFORM set_config('ordain.used', used, true); \
+         END $ordain$; SELECT current_setting('ordain.used')",
+        known.join(", ")
+    );
+    host.value(&query)?.unwrap_or_default().split_whitespace().map(parse).collect()
+}
+
 impl Sequence {
-    fn setval(&self, position: Position) -> String {
-        format!("setval({}, {}, {})", self.oid, position.value, position.is_called)
+    fn real_position(&self) -> Position {
+        self.strayed_to.unwrap_or(self.position)
+    }
+
+    fn is_named_in(&self, text: &str) -> bool {
+        let name = tokens(&self.name).pop();
+        name.is_some_and(|name| tokens(text).iter().any(|token| token.names(name.text)))
     }
 
     fn set(&mut self, host: &mut dyn Host, position: Position) -> Sql<()> {
-        host.query(&format!("SELECT {}", self.setval(position)))?;
+        host.query(&format!("SELECT setval({}, {}, {})", self.oid, position.value, position.is_called))?;
         self.position = position;
+        self.strayed_to = None;
+        Ok(())
+    }
+
+    /// Makes the next call find it at `position`. It has just been read.
+    fn set_back(&mut self, host: &mut dyn Host, position: Position, usage: &Usage) -> Sql<()> {
+        if self.position == position {
+            return Ok(());
+        }
+        if usage.by_calls.contains(&self.oid) {
+            return self.set(host, position);
+        }
+        self.strayed_to = Some(std::mem::replace(&mut self.position, position));
+        Ok(())
+    }
+
+    /// Takes back what other connections have drawn since `before`, unless that has numbered rows.
+    fn undo_other(&mut self, host: &mut dyn Host, before: &Self, usage: &mut Usage) -> Sql<()> {
+        if before.position == self.position || usage.shared.contains(&self.name) {
+            return Ok(());
+        }
+        // Another connection's open transaction may have rows that do not show yet. It is looked for before the
+        // committed rows, so that a transaction which commits between the two checks is not missed.
+        let has_moved = before.real_position() != self.position;
+        if has_moved && (self.is_in_use(host)? || self.has_rows_after(host, before.position)?) {
+            self.add_to(host, &mut usage.shared);
+            return Ok(());
+        }
+        self.set_back(host, before.position, usage)?;
+        if self.strayed_to.is_none() {
+            // `setval` may also set this connection's `currval`, which the next call must not see.
+            host.run(FORGET_NUMBERS)?;
+            host.warn(&format!(
+                "another connection has moved sequence `{}`, so the replica is resetting it; change the sequence only \
+                 through calls",
+                self.name
+            ));
+        }
         Ok(())
     }
 

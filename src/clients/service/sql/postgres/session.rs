@@ -4,6 +4,7 @@
 //! **Why not `DISCARD ALL`.** It cannot run in a transaction, and would also drop what the program has set up.
 use ordain_session::shared::batch::Transaction;
 
+use super::clocks::{Piece, Usage};
 use super::settings::Settings;
 use crate::sql::host::{Host, Sql};
 use crate::sql::statements::{preparation, uses_random};
@@ -59,11 +60,13 @@ impl Session {
         let mut quoted_names = Vec::new();
         for [quoted_name, name, source] in host.rows(PREPARED)? {
             quoted_names.push(quoted_name);
-            prepared.push(Prepared { command: preparation(&source, &name).to_owned(), name });
+            prepared.extend(preparation(&source, &name).map(|command| Prepared { command: command.to_owned(), name }));
         }
+        // A driver may drop all prepared statements before these run, as psycopg does after a rollback.
         let mut cleanup_queries = vec![format!(
-            "SELECT format('DEALLOCATE %I', name) FROM pg_prepared_statements \
-             WHERE from_sql AND name <> ALL (ARRAY[{}]::text[])",
+            "SELECT format('DO %L', format('BEGIN DEALLOCATE %I; \
+               EXCEPTION WHEN invalid_sql_statement_name THEN NULL; END', name)) \
+             FROM pg_prepared_statements WHERE from_sql AND name <> ALL (ARRAY[{}]::text[])",
             quoted_names.join(", ")
         )];
         let temporary = host.query(&format!("SELECT objid FROM pg_depend WHERE {TEMPORARY}"))?.concat();
@@ -116,6 +119,18 @@ impl Session {
 
     pub(super) fn has_prepared(&self) -> bool {
         !self.prepared.is_empty()
+    }
+
+    /// The program's prepared statements, as code that a call can run.
+    pub(super) fn pieces(&self) -> impl Iterator<Item = Piece> {
+        self.prepared.iter().map(|Prepared { name, command }| Piece {
+            place: format!("prepared statement `{name}`"),
+            usage: Usage::Prepared,
+            owner: name.clone(),
+            schema: String::new(),
+            is_hidden: false,
+            code: command.clone(),
+        })
     }
 
     pub(super) fn before_run(&mut self, host: &mut dyn Host, call: &Transaction<'_>) -> Sql<()> {

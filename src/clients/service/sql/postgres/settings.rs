@@ -9,6 +9,13 @@ use crate::sql::statements::{invented_settings, unqualified_words};
 
 const INVENTED_MAX: usize = 256;
 
+/// A time zone counts as the program's choice only if it has set it on this connection. Any other comes from the host
+/// of the server, of the client or of the JVM.
+const FOREIGN_ZONE: &str = "SELECT setting FROM pg_settings WHERE name = 'TimeZone' AND source <> 'session'";
+const UTC_NAMES: [&str; 4] = ["UTC", "Etc/UTC", "GMT", "Etc/GMT"];
+/// The servers drop a call once it is committed, so a crash of the database must not lose that commit.
+const SYNC_COMMITS: &str = "SELECT set_config('synchronous_commit', 'on', false) \
+     WHERE current_setting('synchronous_commit') = 'off'";
 /// The library's own statements depend on these, so they are set even if a `SET LOCAL` hides a change. The first
 /// resets the second.
 const VITAL: &str = "SELECT format('set_config(%L, %L, false) AS %I', name, current_setting(name), name) \
@@ -42,7 +49,18 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    /// Sets what all replicas need, and notes the settings that each call is to find. The caller commits.
     pub(super) fn read(host: &mut dyn Host) -> Sql<Self> {
+        if let Some(zone) = host.value(FOREIGN_ZONE)? {
+            host.run("SET TIME ZONE 'UTC'")?;
+            if !UTC_NAMES.contains(&zone.as_str()) {
+                host.warn(&format!(
+                    "calls run in UTC instead of {zone}, so that all replicas have the same time zone. To choose \
+                     another, run SET TIME ZONE on the connection of every replica before `serve`"
+                ));
+            }
+        }
+        host.query(SYNC_COMMITS)?;
         let built_in = host.value(BUILT_IN)?.unwrap_or_default();
         // NULL resets a setting, so that it goes on following the server's configuration.
         let restore_built_in = format!(

@@ -5,7 +5,7 @@ use ordain_types::{Fix, Span};
 use ordain_wire::data::voting::{Answer, Message};
 
 use super::steps::{
-    Returned, await_answer, call, expect_stop, messages, order, order_new, pause, raises, resume, rows, send, start,
+    Returned, await_answer, call, messages, order, order_new, pause, raises, resume, rows, send, start,
     start_with, transfer, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
@@ -59,12 +59,9 @@ fn raises_once(database: &mut Connection, call: &mut Call<'_>) -> Returned {
 
 #[test]
 fn a_function_that_fails_by_chance_fails_no_call() {
-    assert_needed(calm_plan(1, 1), Fix::RunAgainBeforeDoubt, "goes on", |world| {
+    assert_needed(calm_plan(1, 1), Fix::RunAgainBeforeDoubt, FAILS, |world| {
         start_with(world, &[raises_once])?;
-        pause(world, 0);
         order_new(world, Kind::Sound, &[SHARD])?;
-        expect_stop(world, 0, "a second run")?;
-        resume(world, 0);
         expect_success(world)
     });
 }
