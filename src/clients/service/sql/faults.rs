@@ -14,7 +14,6 @@ use crate::run::reason_without_text;
 const SQL_STATES: [&str; 7] = ["40001", "40P01", "53100", "55P03", "58030", "XX001", "XX002"];
 /// How the names of PostgreSQL's routines begin in which the application chooses an error's code.
 const RAISING_ROUTINES: [&str; 4] = ["exec_stmt_raise", "PLy_", "plperl_", "pltcl_"];
-const QUERY_CANCELED: &str = "57014";
 /// SQLite's primary codes with their texts, since Python 3.10 gives only the text.
 const SQLITE_ERRORS: [(i32, &str, Claim); 5] = [
     (5, "database is locked", Claim::Proven),
@@ -133,9 +132,8 @@ impl Exception {
         self.claim().is_some()
     }
 
-    /// A statement has taken too long, perhaps only because it was waiting for a lock.
-    pub(super) fn is_timeout(&self) -> bool {
-        self.causes.iter().any(|cause| matches!(cause, Cause::Sql { state, .. } if state == QUERY_CANCELED))
+    pub(super) fn has_state(&self, wanted: &str) -> bool {
+        self.causes.iter().any(|cause| matches!(cause, Cause::Sql { state, .. } if state == wanted))
     }
 
     pub(super) fn decline(&self) -> Option<&str> {

@@ -61,10 +61,12 @@ def refusal(error: _Error) -> _Error:
 
 def describe(error: BaseException, outer: BaseException | None) -> Description:
     """`outer` is where the chain of exceptions ends."""
+    if "_is_ordain_refusal" in vars(error):
+        return Description("", as_text(error), [])
     kind = type(error)
     name = kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
     text = as_text("".join(traceback.format_exception_only(error)).strip())
-    return Description("" if "_is_ordain_refusal" in vars(error) else as_text(name), text, list(_causes(error, outer)))
+    return Description(as_text(name), text, list(_causes(error, outer)))
 
 
 def _causes(error: BaseException | None, outer: BaseException | None) -> Iterator[Cause]:

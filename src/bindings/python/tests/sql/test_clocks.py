@@ -66,7 +66,7 @@ def test_postgres_refuses_its_clock_and_dice_until_they_are_replaced(batch, conn
     place, rename = "INSERT INTO orders (who) VALUES ('ann')", "UPDATE orders SET who = 'bob'"
     batch(
         ("SELECT now()", r"failed.*a statement uses now\(\).*call's timestamp.*"),
-        (place, r"failed.*the default of `orders.id` uses gen_random_uuid\(\).*md5.*"),
+        (place, r"failed.*the default of `orders.id` uses gen_random_uuid\(\).*call's id.*drop its default.*"),
         ("INSERT INTO stamped (who) VALUES ('ann')", "failed.*`stamped.day` uses CURRENT_DATE.*"),
         (rename, "failed.*function `touch` uses now.*"),
         ("TABLE today", "failed.*`today` uses CURRENT_DATE.*"),

@@ -25,7 +25,7 @@ const DICE: [&str; 8] = [
     "uuidv7",
 ];
 const FOR_CLOCK: &str = "Pass the call's timestamp as a parameter instead, as in to_timestamp(ts_ns / 1e9)";
-const FOR_DICE: &str = "Pass a value that is derived from the call's id instead, or use md5(random()::text)::uuid";
+const FOR_DICE: &str = "Pass the call's id as a parameter instead, or a hash of that id and a counter";
 const FOR_ROWS: &str = "Pass the call's id as a parameter instead, and use ORDER BY md5(key || id) with a LIMIT";
 const INSERTS: [&str; 3] = ["copy", "insert", "merge"];
 const WRITES: [&str; 6] = ["copy", "delete", "insert", "merge", "truncate", "update"];
@@ -71,13 +71,15 @@ struct Finding {
     place: Option<String>,
     what: String,
     advice: &'static str,
+    is_in_default: bool,
 }
 
 impl Finding {
     fn text(&self) -> String {
-        let Self { place, what, advice } = self;
+        let Self { place, what, advice, is_in_default } = self;
+        let remedy = if *is_in_default { ", and name the column in the INSERT or drop its default" } else { "" };
         let place = place.as_deref().unwrap_or("a statement");
-        format!("{place} uses {what}, which is not deterministic, so replicas would differ. {advice}")
+        format!("{place} uses {what}, which is not deterministic, so replicas would differ. {advice}{remedy}")
     }
 }
 
@@ -104,6 +106,7 @@ impl Clocks {
                 match found {
                     Some(mut finding) => {
                         finding.place.get_or_insert_with(|| piece.place.clone());
+                        finding.is_in_default = matches!(piece.usage, Usage::Default(_));
                         self.tainted.push((piece, finding));
                     }
                     None => pieces.push(piece),
@@ -234,7 +237,7 @@ fn lists(rest: &[Token<'_>], column: &str) -> bool {
 fn direct_use(statement: &[Token<'_>]) -> Option<Finding> {
     (0..statement.len()).find_map(|at| {
         let (what, advice) = use_at(statement, at)?;
-        Some(Finding { place: None, what, advice })
+        Some(Finding { place: None, what, advice, is_in_default: false })
     })
 }
 

@@ -67,6 +67,9 @@ const ANY_SEQUENCE: &str = "(SELECT 1 FROM pg_sequence LIMIT 1)";
 /// PostgreSQL caches 64 subtransactions of a transaction. One more would slow every reader on that server. The library's
 /// own rows take the rest.
 const SAVEPOINTS_MAX: usize = 61;
+/// SQLSTATEs.
+const QUERY_CANCELED: &str = "57014";
+const SEQUENCE_EXHAUSTED: &str = "2200H";
 /// If a statement of the call has timed out, this shows whether it was only waiting for another connection.
 const EXPOSE_LOCK_WAITS: &str = "SET LOCAL lock_timeout = '10ms'";
 /// A commit may empty or drop what is temporary.
@@ -619,7 +622,9 @@ impl Dialect for Postgres {
             Err(error) if !error.is_local() => false,
             answer => answer?,
         };
-        let has_used_stray = self.sequences.find_used_strays(host, &statements.texts, &mut self.usage)?;
+        let has_met = |state| statements.errors.iter().chain(raised).any(|error| error.has_state(state));
+        let has_run_out = has_met(SEQUENCE_EXHAUSTED);
+        let has_used_stray = self.sequences.find_used_strays(host, &statements.texts, has_run_out, &mut self.usage)?;
         let is_repeated = self.session.has_learned()
             || may_have_read_others
             || has_prepared_wrongly
@@ -630,7 +635,7 @@ impl Dialect for Postgres {
         if self.plans.must_repeat(host, is_repeated, self.last_run.effects(), has_caught_error)? {
             return Ok(Run::Again);
         }
-        if statements.errors.iter().chain(raised).any(Exception::is_timeout) {
+        if has_met(QUERY_CANCELED) {
             self.timed_out = Some(self.last_run.order);
         }
         Ok(self.find_failure(statements, has_caught_error && kept > 0).map_or(Run::Counts, Run::Fails))

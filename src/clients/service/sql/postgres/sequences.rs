@@ -21,7 +21,8 @@ pub(super) const COUNT_UNLESS_CACHED: &str =
     "(SELECT CASE WHEN coalesce(max(seqcache), 1) = 1 THEN count(*)::text END FROM pg_sequence)";
 /// A schema with an `ordain_progress` of its own belongs to another replica.
 const LIST: &str = "SELECT encode(textsend(name), 'hex'), name, seqrelid, pg_sequence_last_value(seqrelid), \
-       pg_relation_filenode(seqrelid) \
+       pg_relation_filenode(seqrelid), \
+       CASE WHEN pg_sequence_last_value(seqrelid)::numeric + seqincrement NOT BETWEEN seqmin AND seqmax THEN 1 END \
      FROM pg_sequence, pg_identify_object('pg_class'::regclass, seqrelid, 0) AS object (kind, space, bare, name) \
      WHERE CASE WHEN space NOT LIKE 'pg_temp%' AND has_schema_privilege(space::regnamespace, 'USAGE') \
        THEN has_sequence_privilege(seqrelid, 'SELECT') AND has_sequence_privilege(seqrelid, 'UPDATE') \
@@ -55,6 +56,8 @@ struct Sequence {
     position: Position,
     /// Where it really is, if it is a stray.
     strayed_to: Option<Position>,
+    /// Whether it had no number left when it was read.
+    is_at_end: bool,
 }
 
 /// What is known of who uses the sequences.
@@ -75,7 +78,7 @@ impl Sequences {
     pub(super) fn read(host: &mut dyn Host) -> Sql<Self> {
         let mut sequences = BTreeMap::new();
         let mut unused = Vec::new();
-        for [key, name, oid, last, file] in host.rows(LIST)? {
+        for [key, name, oid, last, file, at_end] in host.rows(LIST)? {
             let mut position = Position { value: 0, is_called: !last.is_empty() };
             if position.is_called {
                 position.value = parse(&last)?;
@@ -83,7 +86,8 @@ impl Sequences {
                 // Only the sequence itself knows where it will begin.
                 unused.push(format!("SELECT '{key}'::text, last_value FROM {name}"));
             }
-            sequences.insert(key, Sequence { name, oid: parse(&oid)?, file, position, strayed_to: None });
+            let (oid, is_at_end) = (parse(&oid)?, !at_end.is_empty());
+            sequences.insert(key, Sequence { name, oid, file, position, strayed_to: None, is_at_end });
         }
         for queries in unused.chunks(100) {
             for [key, first] in host.rows(&queries.join(" UNION ALL "))? {
@@ -118,8 +122,9 @@ impl Sequences {
         self.0.values().filter(|sequence| sequence.strayed_to.is_some())
     }
 
-    /// Whether the run that has just ended has used a stray, which [`Self::rewind`] then sets back.
-    pub(super) fn find_used_strays(&self, host: &mut dyn Host, texts: &[String], usage: &mut Usage) -> Sql<bool> {
+    /// Whether the run that has just ended has used a stray, which [`Self::rewind`] then sets back. `has_run_out`
+    /// says that the run has failed to draw a number, which leaves no trace.
+    pub(super) fn find_used_strays(&self, host: &mut dyn Host, texts: &[String], has_run_out: bool, usage: &mut Usage) -> Sql<bool> {
         if self.strays().next().is_none() {
             return Ok(false);
         }
@@ -129,8 +134,9 @@ impl Sequences {
             used => used?,
         };
         // A query can also read a sequence like a table.
-        let is_named = |stray: &&Sequence| texts.iter().any(|text| stray.is_named_in(text));
-        used.extend(self.strays().filter(is_named).map(|stray| stray.oid));
+        let is_named = |stray: &Sequence| texts.iter().any(|text| stray.is_named_in(text));
+        let others = self.strays().filter(|stray| is_named(stray) || (has_run_out && stray.is_at_end));
+        used.extend(others.map(|stray| stray.oid));
         usage.by_calls.extend(&used);
         Ok(!used.is_empty())
     }

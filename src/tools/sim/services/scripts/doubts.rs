@@ -67,6 +67,19 @@ fn a_function_that_fails_by_chance_fails_no_call() {
 }
 
 #[test]
+fn a_decided_call_that_fails_once_stops_no_replica() {
+    assert_passes(calm_plan(1, 2), |world| {
+        start_with(world, &[sound, raises_once])?;
+        world.replicas[1].process.kill();
+        for _ in 0..7 {
+            call(world, Kind::Sound, &[SHARD])?.unwrap();
+        }
+        resume(world, 1);
+        world.run_until("the late replica", |world| rows(world, 1) == 7)
+    });
+}
+
+#[test]
 fn a_peer_that_has_doubted_too_is_awaited_at_the_next_call() {
     assert_needed(calm_plan(1, 3), Fix::AwaitDoubters, FAILS, |world| {
         start_with(world, &[raises, sound, sound])?;
