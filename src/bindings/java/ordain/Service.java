@@ -391,7 +391,8 @@ public final class Service {
 
         void open() throws SQLException {
             db.setAutoCommit(false);
-            driver = Driver.of(db, text -> Native.run(ENDS_TRANSACTION, new Encoder().text(text).toInput()).getInt() == 1);
+            driver = Driver.of(
+                    db, text -> Native.run(ENDS_TRANSACTION, new Encoder().text(text).toInput()).getInt() == 1);
             db = driver.connection();
             isSqlite = db.getMetaData().getDatabaseProductName().equals("SQLite");
         }

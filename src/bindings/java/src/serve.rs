@@ -7,7 +7,8 @@ use std::path::Path;
 use jni_sys::{JNIEnv, jobject, jvalue};
 use ordain_binding::ordain::{NodeId, OrderNo, Span, Timestamp, Transaction};
 use ordain_binding::serve::{
-    self as sql, Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of, warn,
+    self as sql, Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of,
+    warn,
 };
 use ordain_binding::shared::connector;
 use ordain_binding::{Error, Received, Result, Verdicts};
@@ -245,7 +246,8 @@ impl Host for JavaHost {
         self.step(request(STATEMENTS), |input| {
             let are_all = input.u32()? == 1;
             let is_transaction_sound = input.u32()? == 1;
-            let errors = (0..input.u32()?).map(|_| read_exception(&mut Input(input.bytes()?))).collect::<Result<_>>()?;
+            let errors =
+                (0..input.u32()?).map(|_| read_exception(&mut Input(input.bytes()?))).collect::<Result<_>>()?;
             Ok(Statements::new(read_rows(input)?.concat(), are_all, is_transaction_sound, errors))
         })
     }

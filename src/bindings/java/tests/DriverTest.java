@@ -46,7 +46,8 @@ public final class DriverTest {
                 }
             }
             case "clock" -> {
-                var row = sql.executeQuery("SELECT CURRENT_TIMESTAMP, unixepoch('now', 'localtime'), random(), random()");
+                var row =
+                        sql.executeQuery("SELECT CURRENT_TIMESTAMP, unixepoch('now', 'localtime'), random(), random()");
                 Instant now = Instant.ofEpochSecond(call.transaction().tsNs() / 1_000_000_000);
                 boolean isRight = now.toString().equals(row.getString(1).replace(' ', 'T') + "Z")
                         && row.getLong(2) == now.getEpochSecond() && row.getLong(3) != row.getLong(4);

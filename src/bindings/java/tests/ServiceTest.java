@@ -40,7 +40,8 @@ public final class ServiceTest {
                 case "alone" -> call.verdictOf(2);
                 case "disk" -> {
                     if (isDiskFull) {
-                        throw new IllegalStateException(new FileSystemException("log", null, "No space left on device"));
+                        throw new IllegalStateException(
+                                new FileSystemException("log", null, "No space left on device"));
                     }
                 }
                 default -> {
@@ -287,8 +288,8 @@ public final class ServiceTest {
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());
             var first = new Request(UUID.randomUUID(), ONE, "x".getBytes()).withRetryToken(client.retryToken());
             returns("1", client.call(first));
-            String[][] failures = {{"throw", "IllegalStateException in transaction"}, {"null", "SQLiteException"}, {"", "64001"},
-                    {"alone", "not another"}, {"parse", "EOFException"}, {"commit", "must not commit"},
+            String[][] failures = {{"throw", "IllegalStateException in transaction"}, {"null", "SQLiteException"},
+                    {"", "64001"}, {"alone", "not another"}, {"parse", "EOFException"}, {"commit", "must not commit"},
                     {"column", "SQLException"}, {"memory", "OutOfMemoryError"}, {"rollback", "SQLiteException"}};
             for (String[] it : failures) {
                 fails(ErrorCode.FAILED, it[1], client.callAsync(UUID.randomUUID(), ONE, it[0].getBytes()));

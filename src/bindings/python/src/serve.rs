@@ -3,8 +3,8 @@ use std::path::PathBuf;
 
 use ordain_binding::ordain::{self, NodeId, OrderNo};
 use ordain_binding::serve::{
-    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, draw, ends_transaction, give_verdict, is_about_rows,
-    serve, verdict_of, warn,
+    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, draw, ends_transaction,
+    give_verdict, is_about_rows, serve, verdict_of, warn,
 };
 use ordain_binding::{Error, Received};
 use pyo3::intern;

@@ -36,7 +36,7 @@ def test_a_deferred_key_fails_the_call_at_all_shards(cluster, connect):
         ordain.Client(*cluster.address, timeout=30) as client,
     ):
         client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (1, 1)")
-        with pytest.raises(ordain.FailedError, match="FOREIGN KEY|ForeignKeyViolation"):
+        with pytest.raises(ordain.FailedError, match=r"FOREIGN KEY|ForeignKeyViolation"):
             client.call(uuid.uuid4(), [2, 1], b"INSERT INTO child VALUES (5, 6)")
         for shard in 1, 2:
             assert client.call(uuid.uuid4(), [shard], b"SELECT count(*) FROM child") == b"1"

@@ -5,8 +5,7 @@
 use ordain_session::shared::batch::Transaction;
 
 use super::dialect::{
-    Checked, Dialect, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, names_several, require_lock,
-    rolled_back,
+    Checked, Dialect, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, names_several, require_lock, rolled_back,
 };
 use super::faults::{Claim, Exception};
 use super::host::{Host, Row, Sql, Statement};

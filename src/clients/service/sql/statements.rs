@@ -115,7 +115,8 @@ pub(super) fn reads_drawn_numbers(code: &str) -> bool {
 /// The `PREPARE` of this name. The server keeps the whole text in which it came, with any other statements.
 pub(super) fn preparation<'a>(source: &'a str, name: &str) -> Option<&'a str> {
     let tokens = tokens(source);
-    let found = statements(&tokens).rfind(|it| matches!(it, [verb, named, ..] if verb.is("prepare") && named.names(name)))?;
+    let found =
+        statements(&tokens).rfind(|it| matches!(it, [verb, named, ..] if verb.is("prepare") && named.names(name)))?;
     Some(&source[found.first()?.start..found.last()?.end])
 }
 

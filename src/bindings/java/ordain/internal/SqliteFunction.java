@@ -28,9 +28,9 @@ final class SqliteFunction extends Function {
     static final ThreadLocal<Driver.Run> RUN = new ThreadLocal<>();
 
     /** The functions that can read the clock, each with the places of its arguments that are times. */
-    private static final Map<String, List<Integer>> TIMES = Map.of("date", List.of(0), "datetime", List.of(0),
-            "julianday", List.of(0), "strftime", List.of(1), "time", List.of(0), "timediff", List.of(0, 1), "unixepoch",
-            List.of(0));
+    private static final Map<String, List<Integer>> TIMES =
+            Map.of("date", List.of(0), "datetime", List.of(0), "julianday", List.of(0), "strftime", List.of(1), "time",
+                    List.of(0), "timediff", List.of(0, 1), "unixepoch", List.of(0));
     private static final Map<String, String> KEYWORDS =
             Map.of("current_date", "date", "current_time", "time", "current_timestamp", "datetime");
     private static final List<String> DICE = List.of("random", "randomblob");

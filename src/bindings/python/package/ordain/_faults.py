@@ -64,7 +64,9 @@ def describe(error: BaseException, outer: BaseException | None) -> Description:
     if "_is_ordain_refusal" in vars(error):
         return Description("", as_text(error), [])
     kind = type(error)
-    name = kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
+    name = (
+        kind.__qualname__ if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}.{kind.__qualname__}"
+    )
     text = as_text("".join(traceback.format_exception_only(error)).strip())
     return Description(as_text(name), text, list(_causes(error, outer)))
 

@@ -24,7 +24,7 @@ def run_python(db, call):
     """Runs the call's text after a write, and returns the rows that there are then."""
     db.execute(ONE)
     names = {"db": db, "connection": db.connection, "suppress": contextlib.suppress, "sys": sys, "ONE": ONE}
-    exec(call.data.decode(), names)
+    exec(call.data.decode(), names)  # noqa: S102
     db.execute(COUNT)
     return b"%d" % db.fetchone()
 
@@ -41,7 +41,11 @@ def stop_of(cluster, db, function, data):
 def test_the_text_of_an_exception_stays_in_the_log(cluster, connect, caplog):
     other = connect(autocommit=True)
     other.execute("CREATE TABLE tree (id text UNIQUE, parent text REFERENCES tree (id) DEFERRABLE INITIALLY DEFERRED)")
-    calls = ["raise KeyError('secret')", "db.execute('SELECT secret')", "db.execute(\"INSERT INTO tree VALUES (1, 'secret')\")"]
+    calls = [
+        "raise KeyError('secret')",
+        "db.execute('SELECT secret')",
+        "db.execute(\"INSERT INTO tree VALUES (1, 'secret')\")",
+    ]
     told = {}
     with ordain.Client(*cluster.address, timeout=60) as client, replica(cluster, connect(), run_python):
         for code in calls:

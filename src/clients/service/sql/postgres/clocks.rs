@@ -247,7 +247,8 @@ fn use_at(statement: &[Token<'_>], at: usize) -> Option<(String, &'static str)> 
     let among = |names: &[&'static str]| names.iter().copied().find(|name| token.text.eq_ignore_ascii_case(name));
     let is_type = |at: usize| statement.get(at).is_some_and(|token| token.is_any(&TIME_TYPES));
     if token.kind == Kind::Literal {
-        let is_cast = is_at(statement, at + 1, ":") && is_type(at + 3) || is_at(statement, at + 1, "as") && is_type(at + 2);
+        let is_cast =
+            is_at(statement, at + 1, ":") && is_type(at + 3) || is_at(statement, at + 1, "as") && is_type(at + 2);
         let is_time = is_cast || at.checked_sub(1).is_some_and(is_type);
         return among(&CLOCK_LITERALS).filter(|_| is_time).map(|word| (format!("the time '{word}'"), FOR_CLOCK));
     }
@@ -282,7 +283,11 @@ mod tests {
     fn only_a_statement_that_reads_the_clock_or_dice_is_refused() {
         let mut clocks = Clocks { local_tables: vec!["public.outbox".into()], ..Clocks::default() };
         clocks.learn(vec![
-            piece(Usage::Write, "stock", "CREATE TRIGGER t BEFORE UPDATE ON stock FOR EACH ROW EXECUTE FUNCTION touch()"),
+            piece(
+                Usage::Write,
+                "stock",
+                "CREATE TRIGGER t BEFORE UPDATE ON stock FOR EACH ROW EXECUTE FUNCTION touch()",
+            ),
             piece(Usage::Call, "touch", "BEGIN NEW.at := now(); RETURN NEW; END"),
             piece(Usage::Call, "post", "BEGIN INSERT INTO outbox VALUES (now()); END"),
             piece(Usage::Default("id".into()), "orders", "gen_random_uuid()"),

@@ -41,9 +41,7 @@ use self::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
 use self::reach::SchemaCode;
 use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences, Usage};
 use self::session::Session;
-use super::dialect::{
-    Checked, Dialect, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, names_several, require_lock,
-};
+use super::dialect::{Checked, Dialect, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, names_several, require_lock};
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement, columns};
 use super::marks::{Mark, Marks};
@@ -352,8 +350,9 @@ impl Postgres {
         // rollback moves no sequence.
         let (lock, savepoint) = (lock.inlined(), self.new_savepoint());
         // Some drivers give only the last statement's result, so a query tells whether the lock has changed its row.
-        let bookmark =
-            host.value(&format!("ROLLBACK AND CHAIN; {update}; {COMMIT}; {lock}; {GUARD}; {savepoint}; SELECT {BOOKMARK}"))?;
+        let bookmark = host.value(&format!(
+            "ROLLBACK AND CHAIN; {update}; {COMMIT}; {lock}; {GUARD}; {savepoint}; SELECT {BOOKMARK}"
+        ))?;
         require_lock(bookmark.is_some_and(|bookmark| bookmark.starts_with(OPEN)))
     }
 
@@ -551,8 +550,7 @@ impl Dialect for Postgres {
             deferred: Deferred::read(host, &survey.initial_modes)?,
             has_deferred_triggers: survey.has_deferred_triggers,
             trigger_changes: survey.trigger_changes,
-            has_plain_sequences: self.sequences.can_rewind_all(&survey.sequence_count)
-                && self.usage.shared.is_empty(),
+            has_plain_sequences: self.sequences.can_rewind_all(&survey.sequence_count) && self.usage.shared.is_empty(),
             first_sequences: self.sequences.clone(),
             // The first one always stays, since a rollback of the whole transaction costs much more.
             is_savepoint_wanted: true,

@@ -124,7 +124,13 @@ impl Sequences {
 
     /// Whether the run that has just ended has used a stray, which [`Self::rewind`] then sets back. `has_run_out`
     /// says that the run has failed to draw a number, which leaves no trace.
-    pub(super) fn find_used_strays(&self, host: &mut dyn Host, texts: &[String], has_run_out: bool, usage: &mut Usage) -> Sql<bool> {
+    pub(super) fn find_used_strays(
+        &self,
+        host: &mut dyn Host,
+        texts: &[String],
+        has_run_out: bool,
+        usage: &mut Usage,
+    ) -> Sql<bool> {
         if self.strays().next().is_none() {
             return Ok(false);
         }

@@ -5,8 +5,8 @@ use ordain_types::{Fix, Span};
 use ordain_wire::data::voting::{Answer, Message};
 
 use super::steps::{
-    Returned, await_answer, call, messages, order, order_new, pause, raises, resume, rows, send, start,
-    start_with, transfer, wait_ms,
+    Returned, await_answer, call, messages, order, order_new, pause, raises, resume, rows, send, start, start_with,
+    transfer, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::{Broken, hold};
