@@ -270,26 +270,25 @@ def test_an_unfinished_query_of_the_program_leaves_the_index_in_use(cluster, con
 def test_a_process_that_was_replaced_reads_few_ids_of_its_successor(cluster, connect):
     is_replaced = threading.Event()
     is_paused = threading.Event()
-    rows = []
+    lookups = []
 
     def pause(statement):
         if statement.startswith("SELECT id_hash"):
+            lookups.append(statement)
             is_paused.set()
             is_replaced.wait(120)
 
     db = connect()
     db.set_trace_callback(pause)
-    db.row_factory = lambda cursor, row: rows.append(row) or row
     with ordain.Client(*cluster.address, timeout=120) as client, replica(cluster, db, run_sql) as replaced:
         client.send(uuid.uuid4(), [1], b"SELECT 1")
         assert is_paused.wait(60)
         with replica(cluster, connect(), run_sql, name="b"):
             for reply in client.call_many((uuid.uuid4(), [1], b"SELECT 1") for _ in range(STREAK)):
                 reply.result()
-        rows.clear()
         is_replaced.set()
         assert "another process has applied transaction" in str(replaced.exception(60))
-    assert len(rows) == 1
+    assert sum(len(db.execute(lookup).fetchall()) for lookup in list(lookups)) == 1
 
 
 @on_postgres
