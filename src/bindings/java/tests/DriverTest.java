@@ -112,7 +112,8 @@ public final class DriverTest {
             check(client, ++lastShard, db, "", "1", "DELETE FROM seen; COMMIT", REFUSED, "own commit", FAILS,
                     "own rollback", FAILS, "catch rollback", FAILS, "error", "failed: .*ExceptionInInitializerError.*",
                     "", "2", "clock", "true", "SELECT length(randomblob(9))", "9");
-            check(client, lastShard, db, "clock", "true");
+            String storeNow = "INSERT INTO seen VALUES (1, 'now')";
+            check(client, lastShard, db, "clock", "true", storeNow, "failed: .*date.. must not get 'now'.*");
         }
     }
 

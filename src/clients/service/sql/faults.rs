@@ -85,6 +85,8 @@ impl Cause {
             }
             Self::Sqlite { code, .. } if SQLITE_PROOFS.contains(code) => Some(Claim::Proven),
             Self::Sqlite { code: 0, message } => SQLITE_ERRORS.iter().find(|it| it.1 == message).map(|it| it.2),
+            // SQLite is also "busy" with the function's own unfinished statement.
+            Self::Sqlite { message, .. } if message.contains("SQL statements in progress") => None,
             // The low byte of an extended code is its primary code.
             Self::Sqlite { code, .. } => SQLITE_ERRORS.iter().find(|it| it.0 == code & 0xff).map(|it| it.2),
             Self::System(message) => {
@@ -183,6 +185,7 @@ mod tests {
             (sql("45000", ""), None),
             (sqlite(778, ""), Some(Claim::Proven)),
             (sqlite(267, ""), Some(Claim::Damaged)),
+            (sqlite(5, "cannot open savepoint - SQL statements in progress"), None),
             (sqlite(13, ""), Some(Claim::Full)),
             (sqlite(0, "database is locked"), Some(Claim::Proven)),
             (sqlite(1811, "database is locked"), None),

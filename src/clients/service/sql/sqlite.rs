@@ -38,6 +38,8 @@ const ANY_DAMAGE: &str = "SELECT 1 FROM sqlite_master, pragma_integrity_check(na
      WHERE type = 'table' AND rootpage > 0 AND integrity_check <> 'ok' LIMIT 1";
 /// A larger database is not searched for damage, since any caller could ask for that. Its peers' votes tell instead.
 const CHECKED_BYTES_MAX: u64 = 128 << 20;
+/// A database that can grow by so many bytes is not full.
+const ROOM_MIN: u64 = 64 << 20;
 
 /// What is known of the schema.
 #[derive(Clone, Default)]
@@ -102,12 +104,28 @@ impl Sqlite {
     }
 }
 
-/// Whether a table with `AUTOINCREMENT` has used the largest id, which a caller may have chosen.
-fn has_run_out_of_ids(host: &mut dyn Host) -> Sql<bool> {
+/// Whether "full" is true. SQLite also says that if `AUTOINCREMENT` has reached the largest id, which a caller may have
+/// chosen, even within the failed call. So with such a table, this tries to write [`ROOM_MIN`] bytes.
+fn is_full(host: &mut dyn Host) -> Sql<bool> {
     if host.value("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'")?.is_none() {
-        return Ok(false);
+        return Ok(true);
     }
-    Ok(host.value(&format!("SELECT 1 FROM sqlite_sequence WHERE seq = {}", i64::MAX))?.is_some())
+    // With a small cache the pages go to the disk without a commit.
+    let cache_size: i64 = host.number("PRAGMA cache_size")?;
+    host.run("PRAGMA cache_size = 100")?;
+    let written = host.run(&format!("INSERT INTO ordain_results VALUES (-1, 0, 0, zeroblob({ROOM_MIN}))"));
+    roll_back_all(host)?;
+    host.run(&format!("PRAGMA cache_size = {cache_size}"))?;
+    match written {
+        Err(error) if error.is_fatal() => Err(error),
+        written => Ok(written.is_err_and(|error| error.is_local())),
+    }
+}
+
+fn roll_back_all(host: &mut dyn Host) -> Sql<()> {
+    // Some drivers fail unless there is a transaction to roll back. This begins one if there is none.
+    host.run(SAVEPOINT)?;
+    host.rollback()
 }
 
 /// Whether SQLite would refuse to commit for a deferred foreign key.
@@ -194,7 +212,7 @@ impl Dialect for Sqlite {
     fn confirms(&mut self, host: &mut dyn Host, claim: Claim) -> Sql<bool> {
         match claim {
             Claim::Damaged => is_damaged(host),
-            Claim::Full => Ok(!has_run_out_of_ids(host)?),
+            Claim::Full => is_full(host),
             Claim::Proven => Ok(true),
         }
     }
@@ -280,9 +298,7 @@ impl Dialect for Sqlite {
     }
 
     fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
-        // Some drivers fail unless there is a transaction to roll back. This begins one if there is none.
-        host.run(SAVEPOINT)?;
-        host.rollback()
+        roll_back_all(host)
     }
 
     fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {

@@ -93,7 +93,11 @@ public class Driver {
 
     /** Notes that the function has tried to end its transaction, and returns what to throw. */
     public final SQLException refuseCommit() {
-        refusal = new SQLException(MUST_NOT_COMMIT);
+        return refuse(MUST_NOT_COMMIT);
+    }
+
+    final SQLException refuse(String reason) {
+        refusal = new SQLException(reason);
         return refusal;
     }
 

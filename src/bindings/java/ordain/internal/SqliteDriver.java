@@ -4,6 +4,12 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeSet;
 import org.sqlite.ProgressHandler;
 
 /** Keeps a function from committing through sqlite-jdbc, and gives it the call's clock and dice. */
@@ -13,6 +19,10 @@ final class SqliteDriver extends Driver {
     private final Method setAutoCommit;
     private final Object listener;
     private final Method removeListener;
+    private final Set<String> clockReaders = new TreeSet<>();
+    /** The functions that indexes, checks and generated columns call, and the schema that says so. */
+    private final Set<String> pure = new HashSet<>();
+    private Map<String, String> schema = Map.of();
     private boolean isRunning;
     private boolean isRolledBack;
 
@@ -70,18 +80,56 @@ final class SqliteDriver extends Driver {
         // The driver now refuses to commit or roll back, also through a reference from before `serve`. The transaction
         // stays open, since this changes only the driver's note.
         claimAutoCommit(true);
-        SqliteFunction.RUN.set(run);
+        clockReaders.clear();
+        SqliteFunction.RUNNING.set(new SqliteFunction.Running(run, clockReaders));
         isRunning = true;
     }
 
     @Override
     public void endRun() throws SQLException {
         isRunning = false;
-        SqliteFunction.RUN.set(null);
+        SqliteFunction.RUNNING.set(null);
         claimAutoCommit(false);
         if (isRolledBack) {
             isRolledBack = false;
             ProgressHandler.clearHandler(connection());
+        }
+        // The time would damage an index. SQLite's own functions know when an index calls them, but ours do not.
+        if (!clockReaders.isEmpty()) {
+            findPureFunctions();
+            clockReaders.retainAll(pure);
+            for (String name : clockReaders) {
+                refuse(name + "() must not get 'now' or 'localtime', because an index, a CHECK or a generated column "
+                        + "uses it. For the current time, pass CURRENT_TIMESTAMP");
+            }
+        }
+    }
+
+    private void findPureFunctions() throws SQLException {
+        Map<String, String> now = new LinkedHashMap<>();
+        String tables = "SELECT tbl_name, group_concat(sql) FROM sqlite_master WHERE rootpage > 0 GROUP BY 1";
+        try (var query = connection().createStatement(); var rows = query.executeQuery(tables)) {
+            while (rows.next()) {
+                now.put(rows.getString(1), rows.getString(2));
+            }
+        }
+        if (!now.equals(schema)) {
+            schema = now;
+            pure.clear();
+            now.keySet().forEach(this::addPureFunctions);
+        }
+    }
+
+    private void addPureFunctions(String table) {
+        String insert = "EXPLAIN INSERT INTO \"" + table.replace("\"", "\"\"") + "\" DEFAULT VALUES";
+        try (var query = connection().createStatement(); var steps = query.executeQuery(insert)) {
+            while (steps.next()) {
+                if (steps.getString("opcode").equals("PureFunc")) {
+                    pure.add(steps.getString("p4").split("\\(")[0].toLowerCase(Locale.ROOT));
+                }
+            }
+        } catch (SQLException takesNoRows) {
+            // Then it stores no time either.
         }
     }
 

@@ -25,7 +25,10 @@ import org.sqlite.Function;
  * SQLite's own unless a call is running on its thread.
  */
 final class SqliteFunction extends Function {
-    static final ThreadLocal<Driver.Run> RUN = new ThreadLocal<>();
+    /** The running call, and the names of the functions to which it has given the time. */
+    record Running(Driver.Run run, Set<String> clockReaders) {}
+
+    static final ThreadLocal<Running> RUNNING = new ThreadLocal<>();
 
     /** The functions that can read the clock, each with the places of its arguments that are times. */
     private static final Map<String, List<Integer>> TIMES =
@@ -49,9 +52,11 @@ final class SqliteFunction extends Function {
     private static Connection plain;
 
     private final String name;
+    private final boolean isKeyword;
 
     private SqliteFunction(String name) {
         this.name = KEYWORDS.getOrDefault(name, name);
+        isKeyword = KEYWORDS.containsKey(name);
     }
 
     static void install(Connection db) throws SQLException {
@@ -75,12 +80,13 @@ final class SqliteFunction extends Function {
 
     @Override
     protected void xFunc() throws SQLException {
-        Driver.Run run = RUN.get();
+        Running running = RUNNING.get();
+        Driver.Run run = running == null ? null : running.run();
         if (name.equals("random")) {
             // Like SQLite, this never returns the one number that `abs` cannot take.
             result(Math.max(ByteBuffer.wrap(draw(run, 8)).order(ByteOrder.LITTLE_ENDIAN).getLong(), -Long.MAX_VALUE));
         } else if (!name.equals("randomblob")) {
-            giveTime(run);
+            giveTime(running);
         } else if (value_long(0) > BLOB_MAX) {
             error("string or blob too big");
         } else {
@@ -97,12 +103,16 @@ final class SqliteFunction extends Function {
         return bytes;
     }
 
-    private void giveTime(Driver.Run run) throws SQLException {
+    private void giveTime(Running running) throws SQLException {
         List<Object> arguments = new ArrayList<>();
         for (int place = 0; place < args(); place++) {
             arguments.add(argument(place));
         }
-        Object value = evaluate(name, run == null ? arguments : atTime(run.tsNs(), arguments));
+        List<Object> fixed = running == null ? arguments : atTime(running.run().tsNs(), new ArrayList<>(arguments));
+        if (!isKeyword && !fixed.equals(arguments)) {
+            running.clockReaders().add(name);
+        }
+        Object value = evaluate(name, fixed);
         if (value instanceof Double number) {
             result(number.doubleValue());
         } else if (value instanceof Number number) {

@@ -1,6 +1,7 @@
 """Python's `sqlite3`. Its hooks keep a function from committing, and give it the call's clock and dice."""
 
 import atexit
+import contextlib
 import functools
 import gc
 import os
@@ -11,6 +12,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ._database import Database, texts_of
+from ._errors import InvalidArgumentError
+from ._faults import refusal
 from ._native import _draw
 
 # The functions that can read the clock, each with the places of its arguments that are times.
@@ -69,11 +72,14 @@ def _evaluate(expression: str, arguments: list[object]) -> Any:
         return _plain_connection().execute(f"SELECT {expression}", arguments).fetchone()[0]
 
 
-def _time_function(name: str, *given: object) -> Any:
+def _time_function(called: str, *given: object) -> Any:
+    name = _TIME_KEYWORDS.get(called, called)
     arguments = list(given)
     database: Sqlite | None = getattr(_serving, "database", None)
     if database is not None and database.running is not None:
         arguments = _at_time(database.running.ts_ns, _TIME_FUNCTIONS[name], arguments)
+        if arguments != list(given):
+            database.clock_readers.add(called)
     return _evaluate(f"{name}({', '.join('?' * len(arguments))})", arguments)
 
 
@@ -99,6 +105,10 @@ class Sqlite(Database):
         super().__init__(given, db, sqlite3.Cursor(db))
         # How often the running function has drawn random numbers.
         self.draws = 0
+        # The functions to which it has given the time, and those that must be pure, with the schema that says so.
+        self.clock_readers: set[str] = set()
+        self.pure: set[str] = set()
+        self.schema: list[list[str]] = []
         self.modes = {name: getattr(db, name) for name in ("isolation_level", "autocommit") if hasattr(db, name)}
         self.replace_clock_and_dice()
         self.programs_authorizer: Callable[..., int] | None = None
@@ -115,8 +125,8 @@ class Sqlite(Database):
         defined = {name for name, is_built_in, *_ in functions if is_built_in == "0"}
         built_in = {name for name, *_ in functions} - defined
         replacements: dict[str, Callable[..., Any]] = {"random": _random, "randomblob": _randomblob}
-        for name, function in ({name: name for name in _TIME_FUNCTIONS} | _TIME_KEYWORDS).items():
-            replacements[name] = functools.partial(_time_function, function)
+        for name in [*_TIME_FUNCTIONS, *_TIME_KEYWORDS]:
+            replacements[name] = functools.partial(_time_function, name)
         for name in replacements.keys() & built_in:
             # An index or a generated column may use these, as it may use SQLite's own.
             is_deterministic = name in _TIME_FUNCTIONS
@@ -176,6 +186,30 @@ class Sqlite(Database):
             for name, mode in self.modes.items():
                 if getattr(self.db, name) != mode:
                     setattr(self.db, name, mode)
+        if self.clock_readers:
+            self.refuse_stored_clock()
+
+    def refuse_stored_clock(self) -> None:
+        """The time would damage an index. SQLite's own functions know when an index calls them, but these do not."""
+        readers, self.clock_readers = self.clock_readers - _TIME_KEYWORDS.keys(), set()
+        for name in sorted(readers and readers & self.pure_functions()):
+            text = (
+                f"{name}() must not get 'now' or 'localtime', because an index, a CHECK or a generated column uses it. "
+                "For the current time, pass CURRENT_TIMESTAMP"
+            )
+            self.refusal = refusal(InvalidArgumentError(text))
+
+    def pure_functions(self) -> set[str]:
+        """The functions that indexes, checks and generated columns call."""
+        schema = self.query("SELECT type, name, sql FROM sqlite_master")
+        if schema != self.schema:
+            self.schema, self.pure = schema, set()
+            for table in (name.replace('"', '""') for kind, name, _ in schema if kind == "table"):
+                # A table that takes no rows stores no time.
+                with contextlib.suppress(sqlite3.OperationalError):
+                    steps = self.query(f'EXPLAIN INSERT INTO "{table}" DEFAULT VALUES')
+                    self.pure.update(step[5].partition("(")[0].lower() for step in steps if step[1] == "PureFunc")
+        return self.pure
 
     def close(self) -> None:
         _serving.database = None

@@ -26,7 +26,7 @@ def in_tokyo(monkeypatch):
 
 def test_sqlite_takes_its_clock_and_dice_from_the_call(cluster, in_tokyo):
     schema = """CREATE TABLE drawn (a, b, code, now, local, day, millis, created DEFAULT CURRENT_TIMESTAMP);
-                CREATE INDEX by_day ON drawn (date(now))"""
+                CREATE INDEX by_day ON drawn (julianday(now))"""
     draw = """INSERT INTO drawn (a, b, code, now, local, day, millis) VALUES (random(), random(), randomblob('20'),
         datetime('NOW'), datetime('now', 'localtime'), date(), strftime('%f', ?)) RETURNING *"""
     runs = {}
@@ -52,6 +52,23 @@ def test_sqlite_takes_its_clock_and_dice_from_the_call(cluster, in_tokyo):
         text, millis = f"{now:%F %T}", f"{now:%S}.{ts_ns // 10**6 % 1000:03}"
         assert (len(rows[0][2]), *rows[0][3:]) == (20, text, text, f"{now:%F}", millis, text)
     assert len({number for rows in runs.values() for number in rows[0][:3]}) == 6
+
+
+@pytest.mark.parametrize("connect", ["sqlite"], indirect=True)
+@pytest.mark.parametrize(
+    "schema",
+    [
+        "CREATE TABLE events (at); CREATE INDEX by_day ON events (date(at))",
+        "CREATE TABLE events (at); CREATE INDEX late ON events (at) WHERE date(at) > '2000'",
+        "CREATE TABLE events (at, day AS (date(at)) UNIQUE)",
+    ],
+    ids=["expression", "partial", "generated"],
+)
+def test_the_clock_never_gets_into_an_index(batch, connect, schema):
+    connect().executescript(schema)
+    store = "INSERT INTO events (at) VALUES (%s)"
+    batch((store % "'now'", "failed.*must not get 'now'.*"), (store % "datetime('now')", ""), (store % "CURRENT_TIME", ""))
+    assert connect().execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
 @on_postgres

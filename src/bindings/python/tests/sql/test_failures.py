@@ -64,10 +64,14 @@ def test_the_text_of_an_exception_stays_in_the_log(cluster, connect, caplog):
 @on_sqlite
 def test_no_input_stops_a_replica(batch, connect, tmp_path):
     connect(autocommit=True).execute("CREATE VIRTUAL TABLE notes USING fts5(text, content='')")
+    connect(autocommit=True).execute("CREATE TABLE numbered (id INTEGER PRIMARY KEY AUTOINCREMENT)")
+    unfinished = "db.execute('INSERT INTO seen VALUES (1), (2) RETURNING one'); connection.execute('SAVEPOINT own')"
     delete = "db.execute(\"INSERT INTO notes (notes, rowid, text) VALUES ('delete', 1, 'milk')\")"
     steps = [
         ("sys.exit(3)", "failed.*SystemExit.*"),
         ("def deeper(): deeper()\ndeeper()", "failed.*RecursionError.*"),
+        (f"db.execute('INSERT INTO numbered VALUES ({2**63 - 1}), (NULL)')", "failed.*is full.*"),
+        (unfinished, "failed.*in progress.*"),
         (delete, "failed.*malformed.*"),
         (f"db.execute('ATTACH ? AS other', ['{tmp_path / ('x' * 300)}'])", "failed.*unable to open.*"),
         ("raise OSError(24, 'Too many open files')", "failed.*OSError.*"),
@@ -98,8 +102,8 @@ def test_real_damage_and_a_full_database_stop_the_replica(cluster, connect, tmp_
     assert "malformed" in stop_of(cluster, connect(), run_sql, COUNT)[0]
 
     with contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as small:
-        small.executescript("CREATE TABLE seen (one); PRAGMA max_page_count = 100")
-        assert "is full" in stop_of(cluster, small, run_sql, "INSERT INTO seen VALUES (zeroblob(1000000))")[0]
+        small.executescript("CREATE TABLE seen (one, id INTEGER PRIMARY KEY AUTOINCREMENT); PRAGMA max_page_count = 99")
+        assert "is full" in stop_of(cluster, small, run_sql, "INSERT INTO seen (one) VALUES (zeroblob(1000000))")[0]
 
 
 def test_a_failure_that_does_not_come_again_is_forgotten(batch, caplog):
@@ -171,7 +175,8 @@ def test_no_function_commits_in_sqlite(batch):
         "with suppress(Exception): connection.commit()",
         "connection.rollback()",
         "connection.isolation_level = None",
-        "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')\ndb.execute('DROP TABLE seen')",
+        "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')\n"
+        "db.execute('DROP TABLE seen')",
     ]
     steps = [step for n, code in enumerate(attempts, 1) for step in ((code, REFUSED), ("", str(n)))]
     batch(*steps, function=run_python)

@@ -62,8 +62,8 @@ const GUARD: &str = "DECLARE ordain_guard NO SCROLL CURSOR WITH HOLD FOR \
 const CLOSE_CURSORS: &str = "CLOSE ALL";
 const BOOKMARK: &str = "(SELECT bookmark FROM ordain_progress WHERE participant >= 0)";
 const ANY_SEQUENCE: &str = "(SELECT 1 FROM pg_sequence LIMIT 1)";
-/// PostgreSQL caches 64 subtransactions of a transaction. One more would slow every reader on that server. The library's
-/// own rows take the rest.
+/// PostgreSQL caches 64 subtransactions of a transaction. One more would slow every reader on that server. The
+/// library's own rows take the rest.
 const SAVEPOINTS_MAX: usize = 61;
 /// SQLSTATEs.
 const QUERY_CANCELED: &str = "57014";

@@ -26,7 +26,8 @@ const SCHEMA_CODE: &str = "SELECT place, coalesce(proname, relname) AS owner, ki
              THEN 'opaque' WHEN prosrc = '' THEN 'expression' ELSE 'body' END, 'call' \
          FROM pg_proc JOIN pg_language ON pg_language.oid = prolang WHERE pg_proc.oid >= 16384 AND probin IS NULL \
        UNION ALL SELECT format('the view or a rule of `%s`', ev_class::regclass), pg_get_ruledef(pg_rewrite.oid), \
-           ev_class, 0, 'expression', CASE WHEN relkind = 'm' THEN NULL WHEN ev_type = '1' THEN 'name' ELSE 'write' END \
+           ev_class, 0, 'expression', \
+           CASE WHEN relkind = 'm' THEN NULL WHEN ev_type = '1' THEN 'name' ELSE 'write' END \
          FROM pg_rewrite JOIN pg_class ON pg_class.oid = ev_class WHERE pg_rewrite.oid >= 16384 \
        UNION ALL SELECT format('policy `%I`', polname), \
            concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid)), \
