@@ -84,6 +84,9 @@ pub(super) trait Dialect {
         Ok(Run::Counts)
     }
 
+    /// Takes the error with which `check` or `keep` has failed.
+    fn note_failure(&mut self, _error: &Exception) {}
+
     /// Fails if the call could not be committed. It can still be undone afterwards.
     fn check(&mut self, _host: &mut dyn Host) -> Sql<Checked> {
         Ok(Checked::MayHaveEnded)

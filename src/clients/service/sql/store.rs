@@ -181,6 +181,7 @@ impl<'h> SqlStore<'h> {
 
     /// The failure of a call whose function has returned.
     fn failure_of_check(&mut self, exception: Exception) -> Failure {
+        self.dialect.note_failure(&exception);
         let exception = self.logged(exception);
         self.failure_of(exception)
     }

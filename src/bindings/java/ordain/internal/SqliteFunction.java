@@ -141,7 +141,8 @@ final class SqliteFunction extends Function {
         }
         List<Object> arguments = new ArrayList<>();
         for (int place = 0; place < given.size(); place++) {
-            String word = given.get(place) instanceof String text ? text.toLowerCase(Locale.ROOT) : "";
+            String word =
+                    given.get(place) instanceof String text ? text.split("\0", 2)[0].toLowerCase(Locale.ROOT) : "";
             if (places.contains(place) && List.of("now", "subsec", "subsecond").contains(word)) {
                 arguments.add(FORMAT.format(Instant.ofEpochMilli(tsNs / 1_000_000)));
                 if (!word.equals("now") && places.size() == 1) {

@@ -5,6 +5,7 @@ import contextlib
 import functools
 import gc
 import os
+import re
 import sqlite3
 import threading
 import time
@@ -88,7 +89,7 @@ def _at_time(ts_ns: int, places: tuple[int, ...], given: list[object]) -> list[o
     arguments: list[object] = []
     for place, argument in enumerate([*given, "now"] if len(given) == places[0] else given):
         text = argument.decode("latin-1") if isinstance(argument, bytes) else argument
-        word = text.lower() if isinstance(text, str) else ""
+        word = text.partition("\0")[0].lower() if isinstance(text, str) else ""
         if place in places and word in ("now", "subsec", "subsecond"):
             seconds, milliseconds = divmod(ts_ns // 1_000_000, 1000)
             arguments.append(time.strftime(f"%Y-%m-%d %H:%M:%S.{milliseconds:03}", time.gmtime(seconds)))
@@ -97,6 +98,25 @@ def _at_time(ts_ns: int, places: tuple[int, ...], given: list[object]) -> list[o
         elif place <= places[-1] or word not in ("localtime", "utc"):
             arguments.append(argument)
     return arguments
+
+
+def _watched(method: Callable[..., Any]) -> Callable[..., Any]:
+    def watched_method(cursor: sqlite3.Cursor, *arguments: Any) -> Any:
+        try:
+            return method(cursor, *arguments)
+        except sqlite3.Error:
+            database: Sqlite | None = getattr(_serving, "database", None)
+            if database is not None and not database.db.in_transaction:
+                # SQLite has rolled back. This makes it ask the authorizer again about the statements in the cache.
+                database.db.set_authorizer(database.authorize)
+            raise
+
+    return watched_method
+
+
+class _Cursor(sqlite3.Cursor):
+    execute = _watched(sqlite3.Cursor.execute)
+    executemany = _watched(sqlite3.Cursor.executemany)
 
 
 class Sqlite(Database):
@@ -110,6 +130,7 @@ class Sqlite(Database):
         self.pure: set[str] = set()
         self.schema: list[list[str]] = []
         self.modes = {name: getattr(db, name) for name in ("isolation_level", "autocommit") if hasattr(db, name)}
+        self.has_plain_cursors = type(given.cursor()) is sqlite3.Cursor
         self.replace_clock_and_dice()
         self.programs_authorizer: Callable[..., int] | None = None
         held_before = gc.get_referents(db)
@@ -127,6 +148,14 @@ class Sqlite(Database):
         replacements: dict[str, Callable[..., Any]] = {"random": _random, "randomblob": _randomblob}
         for name in [*_TIME_FUNCTIONS, *_TIME_KEYWORDS]:
             replacements[name] = functools.partial(_time_function, name)
+        if self.query("PRAGMA trusted_schema") == [["0"]]:
+            uses = re.compile(rf"\b(({'|'.join(replacements)})\s*\(|current_(date|time))", re.IGNORECASE)
+            for name, definition in self.query("SELECT name, sql FROM sqlite_master"):
+                if uses.search(definition):
+                    raise InvalidArgumentError(
+                        f"`{name}` uses a time or random function, which a replica replaces with its own. SQLite allows "
+                        "that only in a trusted schema, so run PRAGMA trusted_schema = ON before `serve`"
+                    )
         for name in replacements.keys() & built_in:
             # An index or a generated column may use these, as it may use SQLite's own.
             is_deterministic = name in _TIME_FUNCTIONS
@@ -176,7 +205,7 @@ class Sqlite(Database):
 
     def lend_cursor(self) -> Any:
         self.draws = 0
-        return self.given.cursor()
+        return self.db.cursor(_Cursor) if self.has_plain_cursors else self.given.cursor()
 
     def take_back(self, cursor: Any) -> None:
         # An unfinished query would keep SQLite from undoing or committing.

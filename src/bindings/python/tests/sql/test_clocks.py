@@ -67,7 +67,9 @@ def test_sqlite_takes_its_clock_and_dice_from_the_call(cluster, in_tokyo):
 def test_the_clock_never_gets_into_an_index(batch, connect, schema):
     connect().executescript(schema)
     store = "INSERT INTO events (at) VALUES (%s)"
-    batch((store % "'now'", "failed.*must not get 'now'.*"), (store % "datetime('now')", ""), (store % "CURRENT_TIME", ""))
+    batch(
+        (store % "'now'", "failed.*must not get 'now'.*"), (store % "datetime('now')", ""), (store % "CURRENT_TIME", "")
+    )
     assert connect().execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
@@ -79,6 +81,11 @@ def test_postgres_refuses_its_clock_and_dice_until_they_are_replaced(batch, conn
         CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.changed := now(); RETURN NEW; END';
         CREATE TRIGGER touch BEFORE UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION touch();
         CREATE VIEW today AS SELECT current_date; PREPARE clock AS SELECT clock_timestamp();
+        CREATE VIEW front AS TABLE orders; CREATE MATERIALIZED VIEW frozen AS SELECT now();
+        CREATE TABLE owners (id int PRIMARY KEY);
+        CREATE TABLE pets (owner int REFERENCES owners ON DELETE SET NULL, changed date) PARTITION BY LIST (owner);
+        CREATE TABLE all_pets PARTITION OF pets DEFAULT;
+        CREATE TRIGGER touch BEFORE UPDATE ON all_pets FOR EACH ROW EXECUTE FUNCTION touch();
         CREATE TABLE outbox (sent timestamptz DEFAULT now(), text text)""")
     place, rename = "INSERT INTO orders (who) VALUES ('ann')", "UPDATE orders SET who = 'bob'"
     batch(
@@ -86,6 +93,11 @@ def test_postgres_refuses_its_clock_and_dice_until_they_are_replaced(batch, conn
         (place, r"failed.*the default of `orders.id` uses gen_random_uuid\(\).*call's id.*drop its default.*"),
         ("INSERT INTO stamped (who) VALUES ('ann')", "failed.*`stamped.day` uses CURRENT_DATE.*"),
         (rename, "failed.*function `touch` uses now.*"),
+        ("INSERT INTO front (who) VALUES ('ann')", "failed.*`orders.id` uses.*"),
+        ("UPDATE pets SET owner = 1", "failed.*function `touch` uses now.*"),
+        ("DELETE FROM owners", "failed.*function `touch` uses now.*"),
+        ("REFRESH MATERIALIZED VIEW frozen", "failed.*`frozen` uses now.*"),
+        ("INSERT INTO owners VALUES (1) & SELECT count(*) FROM frozen, pets, front", "0"),
         ("TABLE today", "failed.*`today` uses CURRENT_DATE.*"),
         ("EXECUTE clock", "failed.*`clock` uses clock_timestamp.*"),
         ("SELECT 1 FROM orders ORDER BY random()", "failed.*ORDER BY md5.*"),

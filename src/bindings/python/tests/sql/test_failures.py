@@ -124,12 +124,15 @@ def test_a_failure_that_does_not_come_again_is_forgotten(batch, caplog):
     ("setting", "code"),
     [
         ("statement_timeout = '1s'", "db.execute('TABLE locked')"),
+        ("statement_timeout = '1s'", "db.execute('INSERT INTO child VALUES (1)')"),
+        ("statement_timeout = '1s'", "with suppress(Exception), connection.transaction(): db.execute('TABLE locked')"),
         ("lock_timeout = '10ms'", "with suppress(Exception), connection.transaction(): db.execute('TABLE locked')"),
     ],
-    ids=["disguised", "caught"],
+    ids=["disguised", "deferred", "disguised and caught", "caught"],
 )
 def test_a_wait_for_a_lock_is_not_the_calls_failure(cluster, connect, setting, code):
-    connect(autocommit=True).execute("CREATE TABLE locked ()")
+    connect(autocommit=True).execute("""CREATE TABLE locked (id int PRIMARY KEY); INSERT INTO locked VALUES (1);
+        CREATE TABLE child (id int REFERENCES locked DEFERRABLE INITIALLY DEFERRED)""")
     db, other = connect(), connect()
     db.execute(f"SET {setting}")
     other.execute("LOCK locked")
@@ -175,6 +178,9 @@ def test_no_function_commits_in_sqlite(batch):
         "with suppress(Exception): connection.commit()",
         "connection.rollback()",
         "connection.isolation_level = None",
+        "write = 'WITH two AS (SELECT 2) INSERT INTO seen SELECT * FROM two'; db.execute(write)\n"
+        "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')\n"
+        "connection.execute(write)",
         "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')\n"
         "db.execute('DROP TABLE seen')",
     ]

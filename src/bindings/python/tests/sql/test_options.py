@@ -90,6 +90,13 @@ def test_the_programs_own_hooks_stay_in_force(batch, connect):
         db.execute("DELETE FROM seen")
 
 
+def test_an_untrusted_schema_that_uses_the_clock_is_refused():
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.executescript("PRAGMA trusted_schema = OFF; CREATE TABLE users (created DEFAULT CURRENT_DATE)")
+        with pytest.raises(ordain.InvalidArgumentError, match=r"`users` uses.*trusted_schema = ON"):
+            ordain.serve("127.0.0.1:1", "key", 1, db, run_sql, replica="a")
+
+
 @on_postgres
 def test_the_options_of_psycopg(cluster, connect, postgres):
     class Shouting(Loader):

@@ -40,11 +40,11 @@ const CLEARED_LENGTH_MAX: usize = 4_096;
 pub(super) enum Usage {
     /// It calls the function.
     Call,
-    /// It executes the prepared statement.
-    Prepared,
+    /// It has this command and the name, as for a prepared statement or a materialized view.
+    Command(&'static str),
     /// It names the view, or the table with a policy.
     Name,
-    /// It writes to the table. If the code lists events, as a trigger does, only those count.
+    /// It writes to the table. If the code begins with events, as a trigger does, only those count.
     Write,
     /// It writes to the table without a value for this column.
     Default(String),
@@ -72,11 +72,13 @@ struct Finding {
     what: String,
     advice: &'static str,
     is_in_default: bool,
+    /// Whether its statement writes to a table that is not local, whatever has led to it.
+    is_stored: bool,
 }
 
 impl Finding {
     fn text(&self) -> String {
-        let Self { place, what, advice, is_in_default } = self;
+        let Self { place, what, advice, is_in_default, .. } = self;
         let remedy = if *is_in_default { ", and name the column in the INSERT or drop its default" } else { "" };
         let place = place.as_deref().unwrap_or("a statement");
         format!("{place} uses {what}, which is not deterministic, so replicas would differ. {advice}{remedy}")
@@ -97,13 +99,14 @@ impl Clocks {
     pub(super) fn learn(&mut self, mut pieces: Vec<Piece>) {
         self.cleared.clear();
         self.tainted.clear();
-        pieces.retain(|piece| piece.usage == Usage::Call || !self.is_local(&piece.owner));
         // Each pass finds the code that uses what the last one has found.
         loop {
             let known = self.tainted.len();
             for piece in std::mem::take(&mut pieces) {
-                let found = statements(&tokens(&piece.code)).find_map(|statement| self.find_in(statement));
-                match found {
+                let code = tokens(&piece.code);
+                let found = statements(&code).filter_map(|it| self.find_in(it)).min_by_key(|it| !it.is_stored);
+                let is_local = piece.usage != Usage::Call && self.is_local(&piece.owner);
+                match found.filter(|finding| finding.is_stored || !is_local) {
                     Some(mut finding) => {
                         finding.place.get_or_insert_with(|| piece.place.clone());
                         finding.is_in_default = matches!(piece.usage, Usage::Default(_));
@@ -152,16 +155,30 @@ impl Clocks {
         let head = &statement[..statement.len().min(4)];
         let defines_rows = head.iter().any(|token| token.is_any(&["table", "materialized", "domain"]));
         let is_local = (0..statement.len()).any(|at| is_target(statement, at) && self.is_local(statement[at].text));
-        if defines_rows && !is_local { direct_use(statement) } else { None }
+        if !defines_rows || is_local {
+            return None;
+        }
+        let has_query = statement.iter().any(|token| token.is("select"));
+        direct_use(statement).or_else(|| {
+            self.use_of_code(statement, |piece, _| {
+                piece.usage == Usage::Call || (has_query && piece.usage == Usage::Name)
+            })
+        })
     }
 
     fn find_in(&self, statement: &[Token<'_>]) -> Option<Finding> {
-        let mut targets = (0..statement.len()).filter(|at| is_target(statement, *at)).peekable();
-        if targets.peek().is_some() && targets.all(|at| self.is_local(statement[at].text)) {
-            return None;
+        let targets: Vec<_> = (0..statement.len()).filter(|at| is_target(statement, *at)).collect();
+        if !targets.is_empty() && targets.iter().all(|at| self.is_local(statement[*at].text)) {
+            return self.use_of_code(statement, |_, finding| finding.is_stored);
         }
-        let used = || self.tainted.iter().find(|(piece, _)| piece.is_used_by(statement));
-        direct_use(statement).or_else(|| used().map(|(_, finding)| finding.clone()))
+        let mut finding = direct_use(statement).or_else(|| self.use_of_code(statement, |_, _| true))?;
+        finding.is_stored |= !targets.is_empty();
+        Some(finding)
+    }
+
+    fn use_of_code(&self, statement: &[Token<'_>], counts: impl Fn(&Piece, &Finding) -> bool) -> Option<Finding> {
+        let used = self.tainted.iter().find(|(piece, finding)| counts(piece, finding) && piece.is_used_by(statement));
+        used.map(|(_, finding)| finding.clone())
     }
 }
 
@@ -170,12 +187,11 @@ impl Piece {
         let has = |word: &str| statement.iter().any(|token| token.is(word));
         (0..statement.len()).filter(|at| self.is_named_at(statement, *at)).any(|at| match &self.usage {
             Usage::Call => is_at(statement, at + 1, "("),
-            Usage::Prepared => at > 0 && statement[at - 1].is("execute"),
+            Usage::Command(verb) => statement[..at].iter().any(|token| token.is(verb)),
             Usage::Name => true,
             Usage::Write => is_target(statement, at) && self.events().into_iter().any(has),
             Usage::Default(column) => {
-                let leaves_it_out = INSERTS.into_iter().any(has) && !lists(&statement[at + 1..], column);
-                is_target(statement, at) && (leaves_it_out || has("default"))
+                is_target(statement, at) && takes_default(&statement[at + 1..], column, INSERTS.into_iter().any(has))
             }
         })
     }
@@ -188,7 +204,8 @@ impl Piece {
     /// The words of the statements that run it.
     fn events(&self) -> Vec<&'static str> {
         let code = tokens(&self.code);
-        let mut events: Vec<_> = WRITES.into_iter().filter(|verb| code.iter().any(|token| token.is(verb))).collect();
+        let head = statements(&code).next().unwrap_or_default();
+        let mut events: Vec<_> = WRITES.into_iter().filter(|verb| head.iter().any(|token| token.is(verb))).collect();
         // A constraint lists none.
         if events.is_empty() {
             events = vec!["insert", "update"];
@@ -226,18 +243,50 @@ fn is_target(statement: &[Token<'_>], at: usize) -> bool {
         || (last.is("table") && follows(&["alter", "create", "truncate", "unlogged"]))
 }
 
-/// Whether the list of columns after a table's name has this one.
-fn lists(rest: &[Token<'_>], column: &str) -> bool {
-    // In a `MERGE`, the list follows the word `INSERT`.
+/// Whether a write leaves a column to its default. `rest` is what follows the table's name.
+fn takes_default(rest: &[Token<'_>], column: &str, is_insert: bool) -> bool {
+    if rest.windows(3).any(|it| it[0].names(column) && it[1].is("=") && it[2].is("default")) {
+        return true;
+    }
+    if !is_insert {
+        return false;
+    }
+    // In a `MERGE`, the list of columns follows the word `INSERT`.
     let rest = rest.iter().position(|token| token.is("insert")).map_or(rest, |at| &rest[at + 1..]);
     let mut list = rest.iter().take_while(|token| !token.is_any(&[")", "from", "select", "table", "values", "with"]));
-    list.any(|token| token.names(column))
+    let Some(listed) = list.position(|token| token.names(column)) else { return true };
+    let place = |at: usize| {
+        let earlier = outside_parentheses(&rest[..at]).take_while(|token| !token.is("("));
+        earlier.filter(|token| token.is(",")).count()
+    };
+    (1..rest.len()).any(|at| rest[at].is("default") && !rest[at - 1].is("=") && place(at) == place(listed))
+}
+
+/// The tokens from the last to the first, without the parentheses that are closed among them.
+fn outside_parentheses<'t, 'a>(tokens: &'t [Token<'a>]) -> impl Iterator<Item = &'t Token<'a>> {
+    let mut depth = 0_usize;
+    tokens.iter().rev().filter(move |token| {
+        depth += usize::from(token.is(")"));
+        let is_outside = depth == 0;
+        depth = depth.saturating_sub(token.is("(").into());
+        is_outside
+    })
+}
+
+/// Whether the parenthesis with which `rest` begins has no comma of its own.
+fn has_one_argument(rest: &[Token<'_>]) -> bool {
+    let mut depth = 0;
+    let end = rest.iter().find(|token| {
+        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        depth == 0 || (depth == 1 && token.is(","))
+    });
+    end.is_some_and(|token| token.is(")"))
 }
 
 fn direct_use(statement: &[Token<'_>]) -> Option<Finding> {
     (0..statement.len()).find_map(|at| {
         let (what, advice) = use_at(statement, at)?;
-        Some(Finding { place: None, what, advice, is_in_default: false })
+        Some(Finding { place: None, what, advice, is_in_default: false, is_stored: false })
     })
 }
 
@@ -249,10 +298,14 @@ fn use_at(statement: &[Token<'_>], at: usize) -> Option<(String, &'static str)> 
     if token.kind == Kind::Literal {
         let is_cast =
             is_at(statement, at + 1, ":") && is_type(at + 3) || is_at(statement, at + 1, "as") && is_type(at + 2);
-        let is_time = is_cast || at.checked_sub(1).is_some_and(is_type);
-        return among(&CLOCK_LITERALS).filter(|_| is_time).map(|word| (format!("the time '{word}'"), FOR_CLOCK));
+        let is_assigned = at >= 3 && statement[at - 1].is("=") && statement[at - 2].is(":") && is_type(at - 3);
+        let is_time = is_cast || is_assigned || at.checked_sub(1).is_some_and(is_type);
+        let has = |word: &&str| token.text.split_whitespace().any(|part| part.eq_ignore_ascii_case(word));
+        let word = CLOCK_LITERALS.into_iter().filter(|_| is_time).find(has)?;
+        return Some((format!("the time '{word}'"), FOR_CLOCK));
     }
-    if token.is_any(&CLOCK_WORDS) {
+    // `AS` and a dot let a column have such a name.
+    if token.is_any(&CLOCK_WORDS) && !(at > 0 && statement[at - 1].is_any(&["as", "."])) {
         return Some((token.text.to_ascii_uppercase(), FOR_CLOCK));
     }
     if token.is("tablesample") {
@@ -262,8 +315,11 @@ fn use_at(statement: &[Token<'_>], at: usize) -> Option<(String, &'static str)> 
         return None;
     }
     // The seed makes `random()` give the same numbers at all replicas, but not to the same rows.
-    if token.is("random") && at >= 2 && statement[at - 2].is("order") {
+    if token.is("random") && outside_parentheses(&statement[..at]).any(|earlier| earlier.is("order")) {
         return Some(("ORDER BY random()".to_owned(), FOR_ROWS));
+    }
+    if token.is("age") && has_one_argument(&statement[at + 1..]) {
+        return Some(("age() with one argument".to_owned(), FOR_CLOCK));
     }
     let clock = among(&CLOCK_FUNCTIONS).map(|name| (name, FOR_CLOCK));
     let (name, advice) = clock.or_else(|| among(&DICE).map(|name| (name, FOR_DICE)))?;
@@ -290,6 +346,8 @@ mod tests {
             ),
             piece(Usage::Call, "touch", "BEGIN NEW.at := now(); RETURN NEW; END"),
             piece(Usage::Call, "post", "BEGIN INSERT INTO outbox VALUES (now()); END"),
+            piece(Usage::Call, "archive", "BEGIN INSERT INTO sent VALUES (now()); END"),
+            piece(Usage::Write, "outbox", "CREATE TRIGGER t AFTER DELETE ON outbox EXECUTE FUNCTION archive()"),
             piece(Usage::Default("id".into()), "orders", "gen_random_uuid()"),
             piece(Usage::Default("at".into()), "users", "now()"),
             piece(Usage::Default("at".into()), "outbox", "now()"),
@@ -312,6 +370,15 @@ mod tests {
             ("INSERT INTO auth.users (name) VALUES ($1)", "users uses now()"),
             ("UPDATE ONLY stock SET count = 1", "touch uses now()"),
             ("INSERT INTO stock SELECT * FROM stock; SELECT touch FROM stock FOR UPDATE", ""),
+            ("INSERT INTO orders (n, id) VALUES (DEFAULT, f(1, 2)); UPDATE orders SET n = DEFAULT", ""),
+            ("INSERT INTO orders (n, id) VALUES (1, 2), (f(1, 2), DEFAULT)", "orders uses"),
+            ("UPDATE orders SET id = DEFAULT", "orders uses"),
+            ("SELECT age(a, b), (SELECT 1 ORDER BY 1), random() AS current_date", ""),
+            ("SELECT age(f(a, b))", "a statement uses age()"),
+            ("SELECT 1 ORDER BY f(x), -ln(random())", "a statement uses ORDER BY"),
+            ("SELECT timestamp 'tomorrow 10:00'", "a statement uses the time 'tomorrow'"),
+            ("CREATE TABLE copied AS SELECT touch()", "touch uses now()"),
+            ("DELETE FROM outbox", "archive uses now()"),
             ("TABLE recent", "recent uses CURRENT_DATE"),
             ("ALTER TABLE orders ALTER id DROP DEFAULT; DROP FUNCTION touch(); DROP VIEW recent", ""),
             ("ALTER TABLE stock ADD at date DEFAULT current_date", "a statement uses CURRENT_DATE"),

@@ -633,10 +633,18 @@ impl Dialect for Postgres {
         if self.plans.must_repeat(host, is_repeated, self.last_run.effects(), has_caught_error)? {
             return Ok(Run::Again);
         }
-        if has_met(QUERY_CANCELED) {
-            self.timed_out = Some(self.last_run.order);
+        let order = self.last_run.order;
+        // A run that has raised the timeout is repeated anyway.
+        if has_met(QUERY_CANCELED) && self.timed_out.replace(order) != Some(order) && has_caught_error {
+            return Ok(Run::Again);
         }
         Ok(self.find_failure(statements, has_caught_error && kept > 0).map_or(Run::Counts, Run::Fails))
+    }
+
+    fn note_failure(&mut self, error: &Exception) {
+        if error.has_state(QUERY_CANCELED) {
+            self.timed_out = Some(self.last_run.order);
+        }
     }
 
     /// What this does to the constraints' modes ends in `undo`.

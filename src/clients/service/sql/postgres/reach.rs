@@ -14,6 +14,7 @@ use crate::sql::statements::{identifiers, reads_drawn_numbers, stateful_word, us
 
 /// The schema's expressions and functions. Oids below 16384 are PostgreSQL's own. The owner is a table or a function. A
 /// domain has none, since any column may have it as its type. `usage` names a [`Usage`], or a column after a dot.
+/// What a write to a table runs also belongs to the views of that table, and to the tables that it is a partition of.
 const SCHEMA_CODE: &str = "SELECT place, coalesce(proname, relname) AS owner, kind, code, usage, nspname, \
        CASE WHEN to_regclass(quote_ident(relname)) <> pg_class.oid THEN 'hidden' END AS mark \
      FROM (SELECT format('the default of `%s.%I`', attrelid::regclass, attname), \
@@ -27,7 +28,7 @@ const SCHEMA_CODE: &str = "SELECT place, coalesce(proname, relname) AS owner, ki
          FROM pg_proc JOIN pg_language ON pg_language.oid = prolang WHERE pg_proc.oid >= 16384 AND probin IS NULL \
        UNION ALL SELECT format('the view or a rule of `%s`', ev_class::regclass), pg_get_ruledef(pg_rewrite.oid), \
            ev_class, 0, 'expression', \
-           CASE WHEN relkind = 'm' THEN NULL WHEN ev_type = '1' THEN 'name' ELSE 'write' END \
+           CASE WHEN relkind = 'm' THEN 'refresh' WHEN ev_type = '1' THEN 'name' ELSE 'write' END \
          FROM pg_rewrite JOIN pg_class ON pg_class.oid = ev_class WHERE pg_rewrite.oid >= 16384 \
        UNION ALL SELECT format('policy `%I`', polname), \
            concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid)), \
@@ -38,7 +39,16 @@ const SCHEMA_CODE: &str = "SELECT place, coalesce(proname, relname) AS owner, ki
          FROM pg_type WHERE oid >= 16384 \
        UNION ALL SELECT format('constraint `%I`', conname), pg_get_constraintdef(oid), conrelid, 0, 'expression', \
            'write' FROM pg_constraint WHERE oid >= 16384 AND contype = 'c' \
-     ) AS parts (place, code, owning_table, owning_function, kind, usage) \
+       UNION ALL SELECT format('foreign key `%I`', conname), \
+           format('delete; %s %s', CASE confdeltype WHEN 'c' THEN 'DELETE FROM' ELSE 'UPDATE' END, conrelid::regclass), \
+           confrelid, 0, 'expression', 'write' FROM pg_constraint WHERE contype = 'f' AND confdeltype NOT IN ('a', 'r') \
+     ) AS parts (place, code, direct_table, owning_function, kind, usage) \
+       CROSS JOIN LATERAL (SELECT direct_table \
+         UNION SELECT relid FROM pg_partition_ancestors(direct_table) WHERE usage = 'write' \
+         UNION SELECT ev_class FROM pg_depend JOIN pg_rewrite ON pg_rewrite.oid = objid \
+           WHERE (refclassid, refobjid, classid) = ('pg_class'::regclass, direct_table, 'pg_rewrite'::regclass) \
+             AND ev_type = '1' AND (usage = 'write' OR usage LIKE '.%') \
+       ) AS owners (owning_table) \
        LEFT JOIN pg_class ON pg_class.oid = owning_table LEFT JOIN pg_proc ON pg_proc.oid = owning_function \
        LEFT JOIN pg_namespace ON pg_namespace.oid = coalesce(pronamespace, relnamespace) \
      WHERE code IS NOT NULL";
@@ -179,6 +189,7 @@ impl SchemaCode {
             let usage = match usage.as_str() {
                 "call" => Some(Usage::Call),
                 "name" => Some(Usage::Name),
+                "refresh" => Some(Usage::Command("refresh")),
                 "write" => Some(Usage::Write),
                 other => other.strip_prefix('.').map(|column| Usage::Default(column.to_owned())),
             };

@@ -125,7 +125,7 @@ impl Session {
     pub(super) fn pieces(&self) -> impl Iterator<Item = Piece> {
         self.prepared.iter().map(|Prepared { name, command }| Piece {
             place: format!("prepared statement `{name}`"),
-            usage: Usage::Prepared,
+            usage: Usage::Command("execute"),
             owner: name.clone(),
             schema: String::new(),
             is_hidden: false,
