@@ -153,8 +153,8 @@ class Sqlite(Database):
             for name, definition in self.query("SELECT name, sql FROM sqlite_master"):
                 if uses.search(definition):
                     raise InvalidArgumentError(
-                        f"`{name}` uses a time or random function, which a replica replaces with its own. SQLite allows "
-                        "that only in a trusted schema, so run PRAGMA trusted_schema = ON before `serve`"
+                        f"`{name}` uses a time or random function, which a replica replaces with its own. SQLite "
+                        "allows that only in a trusted schema, so run PRAGMA trusted_schema = ON before `serve`"
                     )
         for name in replacements.keys() & built_in:
             # An index or a generated column may use these, as it may use SQLite's own.

@@ -170,6 +170,8 @@ def test_an_error_that_only_a_shared_commit_causes_does_not_count(cluster, conne
 
 @on_sqlite
 def test_no_function_commits_in_sqlite(batch):
+    conflict = "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')"
+    cached = "WITH two AS (SELECT 2) INSERT INTO seen SELECT * FROM two"
     attempts = [
         "connection.commit()",
         "with connection: pass",
@@ -178,11 +180,8 @@ def test_no_function_commits_in_sqlite(batch):
         "with suppress(Exception): connection.commit()",
         "connection.rollback()",
         "connection.isolation_level = None",
-        "write = 'WITH two AS (SELECT 2) INSERT INTO seen SELECT * FROM two'; db.execute(write)\n"
-        "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')\n"
-        "connection.execute(write)",
-        "with suppress(Exception): db.execute('INSERT OR ROLLBACK INTO seen VALUES (NULL)')\n"
-        "db.execute('DROP TABLE seen')",
+        f"db.execute('{cached}')\n{conflict}\nconnection.execute('{cached}')",
+        f"{conflict}\ndb.execute('DROP TABLE seen')",
     ]
     steps = [step for n, code in enumerate(attempts, 1) for step in ((code, REFUSED), ("", str(n)))]
     batch(*steps, function=run_python)

@@ -40,8 +40,9 @@ const SCHEMA_CODE: &str = "SELECT place, coalesce(proname, relname) AS owner, ki
        UNION ALL SELECT format('constraint `%I`', conname), pg_get_constraintdef(oid), conrelid, 0, 'expression', \
            'write' FROM pg_constraint WHERE oid >= 16384 AND contype = 'c' \
        UNION ALL SELECT format('foreign key `%I`', conname), \
-           format('delete; %s %s', CASE confdeltype WHEN 'c' THEN 'DELETE FROM' ELSE 'UPDATE' END, conrelid::regclass), \
-           confrelid, 0, 'expression', 'write' FROM pg_constraint WHERE contype = 'f' AND confdeltype NOT IN ('a', 'r') \
+           format('delete; %s %s', CASE confdeltype WHEN 'c' THEN 'DELETE FROM' ELSE 'UPDATE' END, \
+             conrelid::regclass), confrelid, 0, 'expression', 'write' \
+         FROM pg_constraint WHERE contype = 'f' AND confdeltype NOT IN ('a', 'r') \
      ) AS parts (place, code, direct_table, owning_function, kind, usage) \
        CROSS JOIN LATERAL (SELECT direct_table \
          UNION SELECT relid FROM pg_partition_ancestors(direct_table) WHERE usage = 'write' \
