@@ -204,3 +204,14 @@ def test_no_function_commits_in_postgres(batch, postgres, driver):
     steps = [step for n, code in enumerate(attempts, 1) for step in ((code, "failed.*"), ("", str(n)))]
     with contextlib.closing(driver.connect(postgres)) as db:
         batch((attempts[0], REFUSED), *steps, function=run_python, db=db)
+
+
+@on_postgres
+def test_a_commit_that_fails_without_an_exception_fails_the_call(batch):
+    def function(db, call):
+        result = run_sql(db, call)
+        if call.data == ONE.encode():
+            db.connection.pgconn.exec_(b"COMMIT")
+        return result
+
+    batch((ONE, "failed.*aborted its transaction.*"), (COUNT, "0"), function=function)

@@ -669,6 +669,10 @@ impl Dialect for Postgres {
             self.own_commits.note(host, &reason);
             return Ok(Kept::Last);
         }
+        // The steps below may send nothing that would notice it.
+        if !self.last_run.is_transaction_sound {
+            return Err(Exception::found("the function kept running after an error had aborted its transaction"));
+        }
         // A new savepoint after each call costs a round trip. After a long streak of successful calls it is skipped, at
         // the risk that a failure undoes the whole batch. A batch that has a savepoint for each call stays that way.
         if self.batch.may_share && self.streak.is_long() {
