@@ -58,8 +58,8 @@ pub use ordain_client::{
 pub use ordain_client::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 #[doc(inline)]
 pub use ordain_client::{
-    Call, CallError, Commit, Difference, Failure, FreshError, FreshReader, Kept, Record, ServeError, Service, Store,
-    StoreError, StoredId,
+    Call, CallError, Commit, Difference, Failure, FreshError, FreshReader, Kept, Record, ServeError, Service, Slice,
+    Store, StoreError, StoredId, TableRange,
 };
 #[doc(inline)]
 pub use ordain_client::{

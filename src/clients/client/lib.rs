@@ -52,6 +52,10 @@ pub use self::tx_host::{
     AsyncClient, CallError, Client, OpenError, Options, OrderError, Place, PlacePart, Provisional, RetryId,
     RetryIdError, SendError, SendId, Sent, WaitFor, split_results,
 };
-pub use ordain_service::{BatchLost, Call, Commit, Difference, Failure, Kept, Record, Store, StoreError, StoredId};
+#[doc(hidden)]
+pub use ordain_service::ENDS_PROCESS;
+pub use ordain_service::{
+    BatchLost, Call, Commit, Difference, Failure, Kept, Record, Slice, Store, StoreError, StoredId, TableRange,
+};
 pub use ordain_session::retry_token::{RetryToken, RetryTokenError};
 pub use ordain_session::sans_io::{Ask, Choice, Handle, Proof, SubmitError};

@@ -6,6 +6,7 @@
 //! | `store`, `record`, `call` | what the user implements, stores and gets |
 //! | `replica` | runs the waiting calls, votes, and commits what was decided |
 //! | `run` | runs the user's function once |
+//! | `slice` | the parts of a store that replicas compare |
 //! | `ids` | recognises a repeated id |
 //! | `position` | what a store knows of its service's decisions |
 //! | `sql` | with the feature of that name: the store on an SQL connection |
@@ -20,15 +21,17 @@ mod position;
 mod record;
 mod replica;
 mod run;
+mod slice;
 #[cfg(any(test, feature = "sql"))]
 pub mod sql;
 mod stop;
 mod store;
 
 pub use self::call::{Call, Received, VerdictError, Verdicts};
-pub use self::position::VotePosition;
+pub use self::position::{DataState, VotePosition};
 pub use self::record::{Record, escaped};
-pub use self::replica::{Options, Peer, Presence, ServiceReplica, Step, decision_in};
+pub use self::replica::{ENDS_PROCESS, Options, Peer, Presence, ServiceReplica, Step, Voters, decision_in};
 pub use self::run::{Program, shortened};
+pub use self::slice::{Slice, TableRange};
 pub use self::stop::{Difference, Stop};
 pub use self::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};

@@ -1,7 +1,7 @@
 //! What a store knows of its service's decisions.
 //!
-//! **Format.** `v3 CHECKSUM COMPARED READ BASIS`, where an unknown checksum is `-`. The texts of earlier releases begin
-//! with `v1` or `v2`, and also end with their basis.
+//! **Format.** `v3 CHECKSUM COMPARED READ DATA ATTEMPTS BASIS`, where an unknown checksum is `-`. The texts of earlier
+//! releases begin with `v1` or `v2`, and also end with their basis.
 use std::fmt;
 
 use ordain_session::shared::bookmark::Bookmark;
@@ -12,6 +12,28 @@ use crate::store::StoreError;
 pub(crate) const INVALID: &str = "the voting state in the replica's store is damaged, or uses the format of a later release; \
     start this replica from a copy of another replica's store";
 
+/// What comparisons with its peers have shown of a store's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DataState {
+    /// No difference is known.
+    #[default]
+    Sound,
+    /// It differs from a peer's, and no majority says which is right. Fresh reads are refused.
+    Disputed,
+    /// It differs from that of a majority. Fresh reads are refused, and its replica does not vote.
+    Outvoted,
+}
+
+impl DataState {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Sound => "sound",
+            Self::Disputed => "disputed",
+            Self::Outvoted => "outvoted",
+        }
+    }
+}
+
 /// A store's position among the decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VotePosition {
@@ -21,6 +43,10 @@ pub struct VotePosition {
     pub compared: OrderNo,
     /// The store needs no message of the vote sequence up to this one.
     pub read: ParticipantSeq,
+    /// Whether its data may be read.
+    pub data: DataState,
+    /// How many processes in a row have begun the next call, and have not lived to say more.
+    pub attempts: u8,
     /// The last decision on which a commit rests. If a restore loses it, those calls may be decided differently.
     pub basis: Bookmark,
 }
@@ -30,18 +56,20 @@ impl VotePosition {
     pub fn read(stored: &str) -> Result<Option<Self>, StoreError> {
         match stored.split_whitespace().collect::<Vec<_>>()[..] {
             [] | ["v1" | "v2", ..] => Ok(None),
-            ["v3", checksum, compared, read, basis] => {
-                Ok(Some(Self::of_words([checksum, compared, read, basis]).ok_or(INVALID)?))
-            }
+            ["v3", ref words @ ..] => Ok(Some(Self::of_words(words).ok_or(INVALID)?)),
             _ => Err(INVALID.into()),
         }
     }
 
-    fn of_words([checksum, compared, read, basis]: [&str; 4]) -> Option<Self> {
+    fn of_words(words: &[&str]) -> Option<Self> {
+        let [checksum, compared, read, data, attempts, basis] = *words else { return None };
+        let states = [DataState::Sound, DataState::Disputed, DataState::Outvoted];
         Some(Self {
             checksum: if checksum == "-" { None } else { Some(checksum.parse().ok()?) },
             compared: OrderNo::new(compared.parse().ok()?),
             read: ParticipantSeq::new(read.parse().ok()?),
+            data: states.into_iter().find(|state| state.word() == data)?,
+            attempts: attempts.parse().ok()?,
             basis: basis.parse().ok()?,
         })
     }
@@ -58,11 +86,9 @@ impl VotePosition {
 
 impl fmt::Display for VotePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { checksum, compared, read, basis } = self;
-        match checksum {
-            Some(checksum) => write!(f, "v3 {checksum} {compared} {read} {basis}"),
-            None => write!(f, "v3 - {compared} {read} {basis}"),
-        }
+        let Self { checksum, compared, read, data, attempts, basis } = self;
+        let checksum = checksum.map_or("-".to_owned(), |checksum| checksum.to_string());
+        write!(f, "v3 {checksum} {compared} {read} {} {attempts} {basis}", data.word())
     }
 }
 
@@ -73,10 +99,11 @@ mod tests {
     #[test]
     fn a_position_is_read_back_from_its_text() {
         let basis = Bookmark::START;
-        for text in [format!("v3 1 2 3 {basis}"), format!("v3 - 2 3 {basis}")] {
+        for text in [format!("v3 1 2 3 sound 0 {basis}"), format!("v3 - 2 3 outvoted 2 {basis}")] {
             assert_eq!(VotePosition::read(&text).unwrap().unwrap().to_string(), text);
         }
-        for text in [format!("v4 1 2 3 {basis}"), format!("v3 1 2 {basis}"), format!("v3 1 2 3 {basis} 4")] {
+        for text in [format!("v4 1 2 3 sound 0 {basis}"), format!("v3 1 2 {basis}"), format!("v3 1 2 3 fine 0 {basis}")]
+        {
             assert!(VotePosition::read(&text).is_err(), "{text}");
         }
     }

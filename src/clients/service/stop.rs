@@ -18,6 +18,8 @@ pub enum Difference {
     /// Like [`Difference::OtherResults`], and it has declined one of the compared calls. Perhaps only that text
     /// differs.
     OtherResultsOrDeclines,
+    /// A majority of the service's replicas has other rows in the table with this name.
+    OtherData(String),
 }
 
 /// What stops a replica. The crate `client` turns it into the error that the program gets.

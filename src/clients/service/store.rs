@@ -6,6 +6,7 @@ use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::{OrderNo, Timestamp};
 
 use crate::record::Record;
+use crate::slice::{Slice, TableRange};
 
 /// Any error of a [`Store`]. It stops the replica.
 pub type StoreError = Box<dyn Error + Send + Sync>;
@@ -63,6 +64,8 @@ pub enum Kept {
 /// A replica runs calls in *batches*. Each call gets [`Store::savepoint`], and then [`Store::keep`] or
 /// [`Store::undo`]. The batch ends with [`Store::commit`] once the servers have decided its calls, or with
 /// [`Store::roll_back`]. The methods that read are called only between batches.
+///
+/// A replica that stops for an error may first undo its call, roll back, and commit an empty batch.
 ///
 /// Effects that are not committed must not outlast the process. A copy of a store starts a new replica.
 pub trait Store {
@@ -153,6 +156,27 @@ pub trait Store {
     /// If the store has failed.
     fn why_no_rerun(&mut self) -> Result<Option<String>, StoreError> {
         Ok(None)
+    }
+
+    /// Chooses the data that the replicas compare next. `from` is empty, or the [`Slice::next`] of any replica. A small
+    /// store returns all its data, as one range for each table. If the service `is_quiet`, the slice may take longer to
+    /// hash than calls should wait. With `None`, the replica warns that its data is not compared.
+    ///
+    /// # Errors
+    /// If the store has failed.
+    fn next_slice(&mut self, from: &str, is_quiet: bool) -> Result<Option<Slice>, StoreError> {
+        let _ = (from, is_quiet);
+        Ok(None)
+    }
+
+    /// A hash of the committed rows in each range, which any replica may have chosen; `None` for one that cannot be
+    /// compared. Equal rows must give the same hash at all replicas, however they are stored. After a `None`, this
+    /// replica tries to choose the next slice.
+    ///
+    /// # Errors
+    /// If the store has failed.
+    fn hash(&mut self, ranges: &[TableRange]) -> Result<Vec<Option<u64>>, StoreError> {
+        Ok(vec![None; ranges.len()])
     }
 }
 

@@ -161,6 +161,16 @@ pub enum Fix {
     IgnoreHints,
     /// A replica stops if its checksum is not the decision's.
     CompareDigests,
+    /// Replicas compare their data.
+    CompareData,
+    /// Only a majority of all replicas outvotes one whose data differs.
+    RequireMajority,
+    /// A replica whose data differs marks its store, so that fresh reads are refused.
+    MarkDifferingData,
+    /// A replica counts its attempts at the first call after a start.
+    CountAttempts,
+    /// An attempt does not count if the replica stops for a fault of its store.
+    WithdrawAttempt,
     /// A replica stops if an earlier process still votes under its name.
     FindNamesake,
     /// A replica whose function fails waits for its peers before it votes no.

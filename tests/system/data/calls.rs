@@ -128,7 +128,8 @@ fn failures_are_undone_and_results_outlast_caller_and_replica() {
         let mut call = |number, data: &[u8]| client.call_with(token, tx_id(number), &[ONE], data);
         assert_eq!(call(1, b"").unwrap(), b"1");
         assert_eq!(failure(call(2, b"fail")), "no apples");
-        assert!(failure(call(3, b"panic")).contains("out of range"));
+        let reason = failure(call(3, b"panic"));
+        assert!(reason.contains("panic") && !reason.contains("out of range"), "{reason}");
         assert!(failure(call(4, b"too long")).contains("64001 bytes"));
         assert_eq!(call(5, b"longest").unwrap(), vec![7; 64_000]);
         assert_eq!(call(6, b"x").unwrap(), b"3");
@@ -194,15 +195,15 @@ fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
 }
 
 #[test]
-fn a_failure_that_does_not_repeat_stops_the_replica_and_is_not_its_result() {
+fn a_failure_that_does_not_repeat_is_not_the_result() {
     let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
     connect(&cluster, "alice").send(tx_id(1), &[ONE], b"x").unwrap();
     let cursor = CursorId::new(Some(ONE), "a").unwrap();
     let mut service = Connector::from(servers(&cluster, "local")).service(cursor, Counter::default()).unwrap();
-    let mut results = [Err("by chance".into()), Ok(Vec::new())].into_iter();
-    let Err(stopped) = service.serve(|_, _| results.next().unwrap());
-    assert!(matches!(&stopped, ServeError::Store(error) if error.to_string().contains("by chance")), "{stopped}");
-    assert!(service.poll(LONG, count).is_err() && service.store().records.is_empty());
+    let mut results = [Err("by chance".into()), Ok(b"done".to_vec())].into_iter();
+    assert_eq!(service.poll(LONG, |_, _| results.next().unwrap()).unwrap(), 1);
+    let record: Record = service.store().records.values().next().unwrap().parse().unwrap();
+    assert_eq!(record.result(), Ok(&b"done"[..]));
 }
 
 #[test]

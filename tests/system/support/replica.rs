@@ -117,7 +117,7 @@ impl Store for Account {
             }
         }
         committed.ids.extend(commit.ids.iter().map(|id| (id.key, *id)));
-        if self.dies_after_commit { Err("killed".into()) } else { Ok(()) }
+        if self.dies_after_commit && !commit.records.is_empty() { Err("killed".into()) } else { Ok(()) }
     }
 
     fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {

@@ -24,6 +24,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.UUID;
 import ordain.internal.Driver;
+import ordain.internal.Scan;
 
 /** Runs a replica of a service on a JDBC connection. docs/develop/services.md is the guide. */
 public final class Service {
@@ -219,32 +220,34 @@ public final class Service {
         private final long trustThrough;
         private final boolean speculate;
         private final String behind;
+        private final List<String> localTables;
 
         /** The defaults. */
         public Options() {
-            this(-1, new int[0], -1, 0, true, null);
+            this(-1, new int[0], -1, 0, true, null, List.of());
         }
 
         private Options(long keepResultsNs, int[] together, long voteTimeoutNs, long trustThrough, boolean speculate,
-                String behind) {
+                String behind, List<String> localTables) {
             this.keepResultsNs = keepResultsNs;
             this.together = together;
             this.voteTimeoutNs = voteTimeoutNs;
             this.trustThrough = trustThrough;
             this.speculate = speculate;
             this.behind = behind;
+            this.localTables = localTables;
         }
 
         /** How long results are stored. The default is seven days. Ids are stored for good. */
         public Options withKeepResults(Duration keepResults) {
             long nanos = Codec.nanos("keepResults", keepResults);
-            return new Options(nanos, together, voteTimeoutNs, trustThrough, speculate, behind);
+            return new Options(nanos, together, voteTimeoutNs, trustThrough, speculate, behind, localTables);
         }
 
         /** An optional guard: shards, this one among them. A call that names any other service is declined. */
         public Options withTogether(long... shards) {
             int[] ids = Arrays.stream(shards).mapToInt(Codec::participant).toArray();
-            return new Options(keepResultsNs, ids, voteTimeoutNs, trustThrough, speculate, behind);
+            return new Options(keepResultsNs, ids, voteTimeoutNs, trustThrough, speculate, behind, localTables);
         }
 
         /**
@@ -253,13 +256,13 @@ public final class Service {
          */
         public Options withVoteTimeout(Duration timeout) {
             long nanos = Codec.nanos("voteTimeout", timeout);
-            return new Options(keepResultsNs, together, nanos, trustThrough, speculate, behind);
+            return new Options(keepResultsNs, together, nanos, trustThrough, speculate, behind, localTables);
         }
 
         /** An order number up to which this replica's results are not compared. The database keeps it. */
         public Options withTrustThrough(long order) {
             OrdainException.within("trustThrough", order, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, voteTimeoutNs, order, speculate, behind);
+            return new Options(keepResultsNs, together, voteTimeoutNs, order, speculate, behind, localTables);
         }
 
         /**
@@ -268,7 +271,7 @@ public final class Service {
          * waits for the decision on each call to several shards, which is much slower.
          */
         public Options withSpeculate(boolean isOn) {
-            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, isOn, behind);
+            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, isOn, behind, localTables);
         }
 
         /**
@@ -276,17 +279,29 @@ public final class Service {
          * standby. Remove the option after the failover. The default is null, for none.
          */
         public Options withBehind(String standby) {
-            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, speculate, standby);
+            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, speculate, standby, localTables);
+        }
+
+        /**
+         * Names the tables that replicas do not compare, such as an outbox from which another program deletes rows. The
+         * function's results must not depend on them.
+         */
+        public Options withLocalTables(String... names) {
+            return new Options(keepResultsNs, together, voteTimeoutNs, trustThrough, speculate, behind, List.of(names));
         }
 
         private ByteBuffer encode() {
             ByteBuffer standby = Codec.optionalText(behind).flip();
-            ByteBuffer out = ByteBuffer.allocate(32 + standby.limit() + 4 * together.length);
+            List<ByteBuffer> names = localTables.stream().map(name -> Codec.text(name).flip()).toList();
+            int namesSize = names.stream().mapToInt(ByteBuffer::limit).sum();
+            ByteBuffer out = ByteBuffer.allocate(36 + standby.limit() + 4 * together.length + namesSize);
             out.putLong(keepResultsNs).putLong(voteTimeoutNs).putLong(trustThrough);
             out.putInt(speculate ? 1 : 0).put(standby).putInt(together.length);
             for (int id : together) {
                 out.putInt(id);
             }
+            out.putInt(names.size());
+            names.forEach(out::put);
             return out.flip();
         }
     }
@@ -355,6 +370,8 @@ public final class Service {
         private static final int GOES_ON = 6;
         private static final int STATEMENTS = 7;
         private static final int FORGET_SCHEMA = 8;
+        private static final int SCAN = 9;
+        private static final int SCAN_MORE = 10;
         // The operations that the drivers' hooks need.
         private static final int ENDS_TRANSACTION = 74;
         private static final int DRAW = 75;
@@ -378,6 +395,7 @@ public final class Service {
         private final List<Statement> statements = new ArrayList<>();
         private boolean isSqlite;
         private Driver driver;
+        private Scan scan;
         private Throwable cause;
         private long loggedOrder;
 
@@ -471,6 +489,11 @@ public final class Service {
                 case FORGET_SCHEMA:
                     driver.forgetSchema();
                     return returned();
+                case SCAN:
+                    scan = new Scan(db, Codec.text(input));
+                    return returned().raw(scan.nextPiece());
+                case SCAN_MORE:
+                    return returned().raw(scan.nextPiece());
                 default:
                     throw new LinkageError("the jar and its native library do not match");
             }

@@ -7,8 +7,8 @@ use std::path::Path;
 use jni_sys::{JNIEnv, jobject, jvalue};
 use ordain_binding::ordain::{NodeId, OrderNo, Span, Timestamp, Transaction};
 use ordain_binding::serve::{
-    self as sql, Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of,
-    warn,
+    self as sql, Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, Stored, give_verdict, serve,
+    verdict_of, warn,
 };
 use ordain_binding::shared::connector;
 use ordain_binding::{Error, Received, Result, Verdicts};
@@ -25,6 +25,13 @@ const APPLY: u32 = 5;
 const GOES_ON: u32 = 6;
 const STATEMENTS: u32 = 7;
 const FORGET_SCHEMA: u32 = 8;
+const SCAN: u32 = 9;
+const SCAN_MORE: u32 = 10;
+/// What comes before each value of a scan. Any other number stands for `NULL`.
+const INTEGER: u32 = 1;
+const REAL: u32 = 2;
+const TEXT: u32 = 3;
+const BLOB: u32 = 4;
 /// How a step's reply begins if it has a result.
 const RETURNED: u32 = 0;
 /// The kinds of causes. Any other is fatal.
@@ -130,6 +137,7 @@ impl JavaHost {
             speculate: input.u32()? == 1,
             behind: input.optional_text()?,
             together: read_participants(input)?,
+            local_tables: read_texts(input)?,
         };
         serve(&connector, &options, self)
     }
@@ -185,6 +193,11 @@ fn read_participants(input: &mut Input<'_>) -> Result<Vec<NodeId>> {
     (0..count).map(|_| input.participant()).collect()
 }
 
+fn read_texts(input: &mut Input<'_>) -> Result<Vec<String>> {
+    let count = input.u32()?;
+    (0..count).map(|_| Ok(input.text()?.to_owned())).collect()
+}
+
 fn read_exception(input: &mut Input<'_>) -> Result<Exception> {
     let class = input.text()?;
     let text = input.text()?;
@@ -211,6 +224,21 @@ pub(crate) fn read_rows(input: &mut Input<'_>) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
+/// Passes on a piece of a scan, and returns whether it had any value.
+fn read_stored(input: &mut Input<'_>, on_value: &mut dyn FnMut(Stored<'_>)) -> Result<bool> {
+    let has_values = input.has_more();
+    while input.has_more() {
+        on_value(match input.u32()? {
+            INTEGER => Stored::Integer(input.u64()?.cast_signed()),
+            REAL => Stored::Real(f64::from_bits(input.u64()?)),
+            TEXT => Stored::Text(input.bytes()?),
+            BLOB => Stored::Blob(input.bytes()?),
+            _ => Stored::Null,
+        });
+    }
+    Ok(has_values)
+}
+
 impl Host for JavaHost {
     fn execute(&mut self, sql: &str) -> Sql<i64> {
         let mut request = request(EXECUTE);
@@ -222,6 +250,15 @@ impl Host for JavaHost {
         let mut request = request(QUERY);
         request.bytes(sql.as_bytes());
         self.step(request, read_rows)
+    }
+
+    fn scan(&mut self, sql: &str, on_value: &mut dyn FnMut(Stored<'_>)) -> Sql<()> {
+        let mut next = request(SCAN);
+        next.bytes(sql.as_bytes());
+        while self.step(next, |input| read_stored(input, on_value))? {
+            next = request(SCAN_MORE);
+        }
+        Ok(())
     }
 
     fn commit(&mut self) -> Sql<()> {

@@ -6,6 +6,7 @@ import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -117,6 +118,37 @@ public final class DriverTest {
         }
     }
 
+    /** Three replicas have values of every type, and different rows in a local table. Two have the same other rows. */
+    private static void comparing() throws Exception {
+        long shard = ++lastShard;
+        var stopped = new CompletableFuture<OrdainException>();
+        var replicas = new ArrayList<Thread>();
+        for (String name : new String[] {"a", "b", "c"}) {
+            var db = DriverManager.getConnection("jdbc:sqlite::memory:");
+            db.createStatement().executeUpdate("CREATE TABLE outbox AS SELECT '" + name + "' AS mail");
+            db.createStatement().executeUpdate("CREATE TABLE things (id INTEGER PRIMARY KEY, thing);"
+                    + "INSERT INTO things (thing) VALUES (NULL), (1), (1 << 40), ('text'), (zeroblob(200000)), ("
+                    + (name.equals("c") ? "0.1" : "0.2") + ")");
+            replicas.add(new Thread(() -> {
+                try {
+                    var options = new Service.Options().withLocalTables("outbox");
+                    Service.serve(CONFIG, shard, name, db, (lent, call) -> null, options);
+                } catch (OrdainException error) {
+                    stopped.complete(name.equals("c") ? error : null);
+                }
+            }));
+        }
+        replicas.forEach(Thread::start);
+        OrdainException error = stopped.get();
+        for (Thread replica : replicas) {
+            replica.interrupt();
+            replica.join();
+        }
+        if (error == null || !error.getMessage().contains("table `things`")) {
+            throw new AssertionError("the wrong replica has stopped, or for the wrong reason: " + error);
+        }
+    }
+
     private static Connection connect(String url) throws SQLException {
         var db = DriverManager.getConnection(url);
         db.createStatement().execute("CREATE SCHEMA s" + ++lastShard);
@@ -154,6 +186,7 @@ public final class DriverTest {
         java.util.logging.LogManager.getLogManager().reset();
         try (var client = Client.connect(CONFIG)) {
             sqlite(client);
+            comparing();
             postgresOptions(client, "jdbc:" + args[0]);
             postgres(client, "jdbc:" + args[0]);
         }

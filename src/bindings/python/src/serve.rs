@@ -3,13 +3,13 @@ use std::path::PathBuf;
 
 use ordain_binding::ordain::{self, NodeId, OrderNo};
 use ordain_binding::serve::{
-    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, draw, ends_transaction,
+    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Stored, Value, draw, ends_transaction,
     give_verdict, is_about_rows, serve, verdict_of, warn,
 };
 use ordain_binding::{Error, Received};
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict, PyInt, PyString, PyTuple};
+use pyo3::types::{PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyString, PyTuple};
 
 use crate::calls::{blocking, check_signals, connector, or_raise};
 use crate::convert::{number, span_of_seconds, wrong_type};
@@ -138,6 +138,24 @@ fn parameters<'py>(py: Python<'py>, statement: &Statement) -> PyResult<Bound<'py
     PyTuple::new(py, values)
 }
 
+/// Python's `sqlite3` gives a text as a `bytearray`, so that it need not be valid, and yet differs from a blob.
+fn pass_on_stored(value: &Bound<'_, PyAny>, on_value: &mut dyn FnMut(Stored<'_>)) -> PyResult<()> {
+    if let Ok(text) = value.cast_exact::<PyByteArray>() {
+        on_value(Stored::Text(&text.to_vec()));
+    } else if let Ok(blob) = value.cast_exact::<PyBytes>() {
+        on_value(Stored::Blob(blob.as_bytes()));
+    } else if let Ok(real) = value.cast_exact::<PyFloat>() {
+        on_value(Stored::Real(real.value()));
+    } else if let Ok(text) = value.cast_exact::<PyString>() {
+        on_value(Stored::Text(text.to_str()?.as_bytes()));
+    } else if value.is_none() {
+        on_value(Stored::Null);
+    } else {
+        on_value(Stored::Integer(value.extract()?));
+    }
+    Ok(())
+}
+
 impl Host for PyHost {
     fn execute(&mut self, sql: &str) -> Sql<i64> {
         self.call(|host| host.call_method1(intern!(host.py(), "execute"), (sql,))?.extract())
@@ -158,6 +176,17 @@ impl Host for PyHost {
         self.call(|host| {
             let values = parameters(host.py(), statement)?;
             host.call_method1(intern!(host.py(), "query"), (&statement.text, values))?.extract()
+        })
+    }
+
+    fn scan(&mut self, sql: &str, on_value: &mut dyn FnMut(Stored<'_>)) -> Sql<()> {
+        self.call(|host| {
+            for row in host.call_method1(intern!(host.py(), "scan"), (sql,))?.try_iter()? {
+                for value in row?.cast::<PyTuple>()? {
+                    pass_on_stored(&value, on_value)?;
+                }
+            }
+            Ok(())
         })
     }
 
@@ -252,6 +281,7 @@ pub(crate) fn _serve(
     speculate: bool,
     vote_timeout: Option<f64>,
     behind: Option<String>,
+    local_tables: Vec<String>,
     host: Py<PyAny>,
 ) -> PyResult<()> {
     let py = servers.py();
@@ -264,6 +294,7 @@ pub(crate) fn _serve(
         speculate,
         vote_timeout: vote_timeout.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?,
         behind,
+        local_tables,
     };
     let connector = connector(servers, &key, None)?;
     let mut host = PyHost { host, exit: None };

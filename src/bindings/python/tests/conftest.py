@@ -15,6 +15,7 @@ import databases
 import ordain
 import psycopg
 import pytest
+from comparing.replicas import Replicas
 
 # A shell starts a background job with SIGINT ignored, and the tests of Ctrl-C would then wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -88,6 +89,16 @@ def replica(cluster, db, function, participant=1, name="a", **options):
             yield served
         finally:
             stop.set()
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def replicas(request, cluster, tmp_path):
+    postgres = request.getfixturevalue("postgres") if request.param == "postgres" else None
+    with (
+        ordain.Client(*cluster.address, timeout=60) as client,
+        contextlib.closing(Replicas(cluster, client, replica, tmp_path, postgres)) as replicas,
+    ):
+        yield replicas
 
 
 def run_sql(db, call):

@@ -1,7 +1,7 @@
 //! What the cursors tell of a service's other replicas, and the cursor by which this one reports that it has
-//! stopped or was overruled.
+//! stopped, was overruled, or has other data than a peer.
 use ordain_os::clock;
-use ordain_service::Peer;
+use ordain_service::{Peer, Voters};
 use ordain_types::{LocalTime, NodeId, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
@@ -26,8 +26,9 @@ pub(super) struct Cursors {
     registry: Registry,
     own: CursorId,
     service: NodeId,
-    /// These three are from the last listing.
+    /// These four are from the last listing.
     pub(super) peers: Vec<Peer>,
+    pub(super) voters: Voters,
     /// The votes that this replica keeps fill half their backlog.
     pub(super) are_votes_piling_up: bool,
     is_reported: bool,
@@ -61,6 +62,7 @@ impl Cursors {
             own: settings.cursor,
             service: settings.options.service,
             peers: Vec::new(),
+            voters: Voters::default(),
             are_votes_piling_up: false,
             is_reported: false,
             list_at: clock::monotonic().plus(LIST_EVERY),
@@ -74,6 +76,7 @@ impl Cursors {
     }
 
     fn list(&mut self) -> Result<(), RegistryError> {
+        let listed_at = clock::monotonic();
         let cursors = self.registry.cursors_of(self.service)?;
         let is_peer = |cursor: CursorId| cursor.is_named() && cursor != self.own && !votes::is_stopped(cursor);
         let others: Vec<_> = cursors.iter().filter(|state| is_peer(state.cursor)).collect();
@@ -88,7 +91,10 @@ impl Cursors {
             let name = state.cursor.name().to_owned();
             self.peers.push(Peer { name, acked: state.acked.get(), votes: voter_of(state.cursor).is_some() });
         }
-        self.are_votes_piling_up = voter_of(self.own).is_some_and(|state| 2 * state.bytes > state.quota);
+        let is_half_full = |state: &BacklogState| 2 * state.bytes > state.quota;
+        let count = self.peers.iter().filter(|peer| peer.votes).count();
+        self.voters = Voters { count, is_any_far_behind: voters.iter().any(is_half_full), listed_at };
+        self.are_votes_piling_up = voter_of(self.own).is_some_and(is_half_full);
         let marker = cursors.iter().find(|state| state.cursor == votes::stopped_cursor(self.own));
         self.is_reported = marker.is_some();
         // It is only a report, but like any cursor it would keep the calls after it.
@@ -105,9 +111,15 @@ impl Cursors {
         Ok(listed.is_some())
     }
 
-    /// Lists them once a second for as long as `progress` changes. So an idle replica does not keep asking the servers.
-    pub(super) fn refresh_if_due(&mut self, progress: u64, now: LocalTime) -> Result<(), ServeError> {
-        if now >= self.list_at && progress != self.listed_for && self.refresh()? {
+    /// Lists them once a second for as long as `progress` changes. So an idle replica does not keep asking the servers,
+    /// unless it `awaits_operator`.
+    pub(super) fn refresh_if_due(
+        &mut self,
+        progress: u64,
+        awaits_operator: bool,
+        now: LocalTime,
+    ) -> Result<(), ServeError> {
+        if now >= self.list_at && (progress != self.listed_for || awaits_operator) && self.refresh()? {
             self.listed_for = progress;
         }
         Ok(())
@@ -135,15 +147,20 @@ impl Cursors {
         self.overruled_until = now.plus(OVERRULED_FOR);
     }
 
-    /// Makes `ordain status --check` fail while the replica has lately been overruled, as after a stop. Otherwise it
-    /// withdraws any report, provided that the replica `has_recovered` from whatever may have stopped it before.
-    pub(super) fn update_report(&mut self, has_recovered: bool, now: LocalTime) -> Result<(), ServeError> {
+    /// Makes `ordain status --check` fail while the replica's data `differs`, or it has lately been overruled.
+    /// Otherwise it withdraws any report, provided that the replica `has_recovered` from whatever has stopped it before.
+    pub(super) fn update_report(
+        &mut self,
+        differs: bool,
+        has_recovered: bool,
+        now: LocalTime,
+    ) -> Result<(), ServeError> {
         let marker = votes::stopped_cursor(self.own);
-        let is_overruled = now < self.overruled_until;
-        if is_overruled && !self.is_reported && now >= self.report_at {
+        let is_at_odds = differs || now < self.overruled_until;
+        if is_at_odds && !self.is_reported && now >= self.report_at {
             self.is_reported = or_later(self.registry.add_cursor(marker, CursorOptions::default()))?.is_some();
             self.report_at = now.plus(LIST_EVERY);
-        } else if !is_overruled && self.is_reported && has_recovered {
+        } else if !is_at_odds && self.is_reported && has_recovered {
             self.is_reported = false;
             or_later(self.registry.remove_cursor(marker))?;
         } else {

@@ -5,7 +5,7 @@
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
-use ordain_service::{Program, ServiceReplica, Step, Store, VotePosition};
+use ordain_service::{DataState, Program, ServiceReplica, Step, Store, VotePosition};
 use ordain_types::{Instance, LocalTime, Span, mutate};
 
 use super::answers::Answers;
@@ -274,6 +274,7 @@ impl Running {
         if self.replica.wants_peers() && self.cursors.refresh()? {
             self.replica.on_peers(self.cursors.peers.clone(), clock::monotonic());
         }
+        self.replica.on_voters(self.cursors.voters);
         let mut now = clock::monotonic();
         let until = now.plus(SLICE);
         loop {
@@ -306,11 +307,12 @@ impl Running {
         }
         // A listing takes a trip through the order, for which no other shard should have to wait.
         if !self.replica.is_batch_open() && calls.server().is_some() {
-            let VotePosition { read, compared, .. } = self.replica.position();
-            self.cursors.refresh_if_due(read.get(), now)?;
+            let VotePosition { read, compared, data, .. } = self.replica.position();
+            let differs = data != DataState::Sound;
+            self.cursors.refresh_if_due(read.get(), differs, now)?;
             // A reported stop is over once the replica has compared a further call, or has none left.
             let is_done = !self.replica.is_busy() && calls.is_at_end() && compared == bookmark.landmark.order;
-            self.cursors.update_report(compared > self.started_at.landmark.order || is_done, now)?;
+            self.cursors.update_report(differs, compared > self.started_at.landmark.order || is_done, now)?;
         }
         self.voter.acknowledge(&self.replica, &self.cursors)
     }

@@ -97,7 +97,8 @@ const TRUST: &str = "If you suspect that the other replicas are the faulty ones,
     which explains how to keep this replica's data with `trust_through`";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
-    f.write_str("this replica is stopping because it differs from its service's recorded outcomes: ")?;
+    let what = if matches!(how, Difference::OtherData(_)) { "peers" } else { "service's recorded outcomes" };
+    write!(f, "this replica is stopping because it differs from its {what}: ")?;
     match how {
         Difference::Raised(reason) => write!(
             f,
@@ -115,6 +116,13 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
             f,
             "on transaction {order}, its function does not ask for the same verdicts as the replica whose vote counted. \
              Restart this replica with the same code as the others, or {REBUILD}. {TRUST}"
+        ),
+        Difference::OtherData(table) => write!(
+            f,
+            "its rows in table `{}` differ from those of a majority of the replicas, and its database now refuses \
+             fresh reads. Check that it has the same code and settings as the others, and {REBUILD}. If another \
+             program writes to that table, name it in `local_tables` instead",
+            table.escape_debug()
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,

@@ -6,7 +6,7 @@ use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::{OrderNo, ParticipantSeq};
 
 use super::message::{CallNo, Checkpoint, Message};
-use crate::position::{INVALID, VotePosition};
+use crate::position::{DataState, INVALID, VotePosition};
 use crate::store::{Store, StoreError};
 
 /// How far a store of an earlier release has come, or an empty one.
@@ -67,7 +67,14 @@ impl OldPosition {
     #[must_use]
     pub fn upgraded(&self, read: ParticipantSeq) -> VotePosition {
         let is_empty = self.bookmark.position().seq.get() == 0;
-        VotePosition { checksum: is_empty.then_some(0), compared: OrderNo::default(), read, basis: self.basis }
+        VotePosition {
+            checksum: is_empty.then_some(0),
+            compared: OrderNo::default(),
+            read,
+            data: DataState::Sound,
+            attempts: 0,
+            basis: self.basis,
+        }
     }
 }
 

@@ -75,6 +75,8 @@ pub(super) struct OpenBatch {
     pub(super) waiting_since: Option<LocalTime>,
     pub(super) is_store_open: bool,
     pub(super) is_store_wanted: bool,
+    /// An error has ended the last run, which may have been neither kept nor undone.
+    pub(super) is_amid_call: bool,
 }
 
 impl OpenBatch {
@@ -120,6 +122,7 @@ impl OpenBatch {
     /// The store has rolled back all calls by itself.
     pub(super) fn on_lost(&mut self) {
         self.is_store_open = false;
+        self.is_amid_call = false;
         self.truncate(0);
     }
 

@@ -11,10 +11,10 @@ use super::ServiceReplica;
 use super::batch::{OpenBatch, Said};
 use super::calls::Timing;
 use crate::ids::Identity;
-use crate::position::VotePosition;
+use crate::position::{DataState, VotePosition};
 use crate::record::{Record, original_in};
 use crate::stop::{Difference, Stop};
-use crate::store::{Commit, Store};
+use crate::store::{Commit, Store, StoreError};
 
 /// The longest time between two deletions of expired results.
 const EXPIRE_EVERY: Span = Span::secs(60);
@@ -122,6 +122,9 @@ impl ServiceReplica {
         let basis = self.decisions.milestone_from(self.position_of(count - 1)).map(|milestone| milestone.decision);
         mutate!(StoreVotePosition => let basis = None);
         compared.position.basis = basis.unwrap_or(self.position.basis);
+        compared.position.attempts = 0;
+        // After a failed commit, the store may be in any state, so nothing more is written.
+        self.is_attempting = false;
         self.log_slowest_call(now);
 
         let OpenBatch { tried, cost, wasted, .. } = std::mem::take(&mut self.batch);
@@ -144,12 +147,32 @@ impl ServiceReplica {
         self.batch.is_store_open = false;
 
         self.bookmark = bookmark;
+        self.stored_position = compared.position;
         self.calls.on_committed(count);
         self.adopt(compared);
         self.unanswered.extend(records.into_iter().map(|(_, record)| record));
         self.pace.on_commit(count, cost, wasted);
         self.voting.on_committed(bookmark.landmark.order);
         Ok(count)
+    }
+
+    /// Between two batches: commits these two fields of the position. The others stay as they were stored, because
+    /// their newer values rest on decisions that a restore may still lose unnoticed.
+    pub(super) fn commit_marks(
+        &mut self,
+        data: DataState,
+        attempts: u8,
+        store: &mut dyn Store,
+    ) -> Result<(), StoreError> {
+        let position = VotePosition { data, attempts, ..self.stored_position };
+        if position != self.stored_position {
+            let bookmark = store.bookmark()?;
+            let votes = position.to_string();
+            store.commit(&Commit { bookmark, records: &[], expire_before: None, ids: &[], votes: &votes })?;
+            self.stored_position = position;
+            self.position = VotePosition { data, attempts, ..self.position };
+        }
+        Ok(())
     }
 
     fn record_of(&self, index: usize, said: Said) -> Record {

@@ -13,10 +13,14 @@
 //! | `commit` | compares the checksum, and commits |
 //! | `voting` | the messages that the replica sends and reads |
 //! | `doubt` | waits for the peers before an exception fails a call |
+//! | `attempts` | fails a call that keeps ending the process |
+//! | `comparing` | compares the store's data with that of the peers |
 //! | `shards` | what is known of the shards that are awaited, and why a call waits |
+mod attempts;
 mod batch;
 mod calls;
 mod commit;
+mod comparing;
 mod decisions;
 mod doubt;
 mod pace;
@@ -30,8 +34,11 @@ use ordain_session::shared::batch::Batch;
 use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::{LocalTime, NodeId, OrderNo, Span, Timestamp, mutate};
 
+pub use self::attempts::ENDS_PROCESS;
 use self::batch::OpenBatch;
 use self::calls::Calls;
+use self::comparing::Comparing;
+pub use self::comparing::Voters;
 use self::decisions::Decisions;
 use self::doubt::Doubts;
 pub use self::doubt::Peer;
@@ -40,7 +47,7 @@ pub use self::shards::Presence;
 use self::shards::Shards;
 use self::voting::Voting;
 pub use self::voting::decision_in;
-use crate::position::VotePosition;
+use crate::position::{DataState, VotePosition};
 use crate::record::Record;
 use crate::run::Program;
 use crate::stop::Stop;
@@ -86,8 +93,10 @@ pub enum Step {
 #[derive(Debug)]
 pub struct ServiceReplica {
     options: Options,
-    /// These two are what the store has committed, except that `position` also follows decisions that change nothing.
+    /// These two are what the store has committed.
     bookmark: Bookmark,
+    stored_position: VotePosition,
+    /// The same, but it also follows decisions that need no commit.
     position: VotePosition,
     calls: Calls,
     decisions: Decisions,
@@ -96,6 +105,9 @@ pub struct ServiceReplica {
     voting: Voting,
     doubts: Doubts,
     shards: Shards,
+    comparing: Comparing,
+    /// The store counts the batch's call as an attempt.
+    is_attempting: bool,
     /// Something has arrived that may contradict the batch.
     must_check: bool,
     /// The position at which undecided calls were rolled back. They run again only when the ledger moves on.
@@ -115,6 +127,7 @@ impl ServiceReplica {
             pace: Pace::new(options.speculate),
             options,
             bookmark,
+            stored_position: position,
             position,
             calls: Calls::default(),
             decisions: Decisions::default(),
@@ -122,6 +135,8 @@ impl ServiceReplica {
             voting: Voting::new(process),
             doubts: Doubts::default(),
             shards: Shards::default(),
+            comparing: Comparing::default(),
+            is_attempting: false,
             must_check: false,
             parked_at: None,
             unanswered: VecDeque::new(),
@@ -234,12 +249,20 @@ impl ServiceReplica {
     /// Does one thing: runs a call, undoes some, or commits. It measures a call by the `now` of the next step.
     pub fn step(&mut self, now: LocalTime, program: &mut dyn Program) -> Result<Step, Stop> {
         self.charge_last_run(now);
+        self.comparing.charge_last_work(now);
+        if self.calls.len() > 0 || self.is_ramping_up() {
+            self.comparing.last_call_at = now;
+        }
         self.watch_shards(now);
         match self.work(now, program) {
             Err(Stop::Store(error)) if error.is::<BatchLost>() => {
                 self.batch.on_lost();
                 self.voting.on_corrected();
                 Ok(Step::Worked)
+            }
+            Err(Stop::Store(error)) => {
+                self.withdraw_attempt(program.store());
+                Err(Stop::Store(error))
             }
             stepped => stepped,
         }
@@ -249,8 +272,13 @@ impl ServiceReplica {
         if std::mem::take(&mut self.must_check) {
             self.undo_wrong_calls(program.store())?;
         }
+        self.end_batch_for_round(program.store())?;
         if self.batch.end == 0 {
+            self.end_attempt(program.store())?;
             self.compare_committed(program.store())?;
+            if self.compare_data(now, program.store())? {
+                return Ok(Step::Worked);
+            }
             // The first call gets a step of its own. Charged with the store's fixed cost, it would shrink the batches.
             return Ok(if self.begin_batch(now, program.store())? { Step::Worked } else { Step::Waiting });
         }
@@ -267,14 +295,18 @@ impl ServiceReplica {
         self.hold(now, program.store())
     }
 
-    /// Chooses the calls of the next batch. Returns false if none may run now.
+    /// Chooses the calls of the next batch. Returns false if there is nothing to do now.
     fn begin_batch(&mut self, now: LocalTime, store: &mut dyn Store) -> Result<bool, Stop> {
         if self.calls.len() == 0 || (self.decided_count() == 0 && !self.may_try_calls(now)) {
             return Ok(false);
         }
         self.calls.look_up_ids(store, self.options.keep_results)?;
         self.parked_at = None;
+        if self.decided_count() == 0 && !self.begin_attempt(now, store)? {
+            return Ok(true);
+        }
         let end = if self.decided_count() > 0 { self.end_among_decided() } else { self.end_of_vote(store)? };
+        let end = end.min(self.calls_before_round());
         assert!(!self.batch.is_store_open, "a batch ends with a commit or a rollback");
         self.batch = OpenBatch { end, ..OpenBatch::default() };
         store.prepare()?;
@@ -287,7 +319,9 @@ impl ServiceReplica {
         // Before that, the replica might run a call that the operator has failed because it hangs.
         let knows_ledger = self.voting.has_joined && standing.decided >= self.committed();
         let is_parked = self.parked_at == Some(standing.decided) && standing.pending > 0;
-        knows_ledger && !is_parked && !self.is_doubting(now)
+        // A vote on damaged data could stop the healthy peers.
+        let may_vote = self.position.data != DataState::Outvoted;
+        knows_ledger && may_vote && !is_parked && !self.awaits_own_request(now) && !self.is_doubting(now)
     }
 
     /// R-HOLD: waits for the decision with the batch open, which saves a second run. In the end it undoes the undecided

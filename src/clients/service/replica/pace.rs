@@ -54,6 +54,10 @@ impl Pace {
         self.ramp < VOTE_CALLS_MAX
     }
 
+    pub(super) const fn is_first_batch(&self) -> bool {
+        self.ramp == 1
+    }
+
     pub(super) const fn end_ramp(&mut self) {
         self.ramp = VOTE_CALLS_MAX;
     }
@@ -135,7 +139,7 @@ impl ServiceReplica {
             return;
         }
         if let Some(milestone) = self.decisions.milestone_from(self.position_of(self.batch.end - 1))
-            && self.count_through(milestone.position) <= self.calls.identified
+            && self.count_through(milestone.position) <= self.calls.identified.min(self.calls_before_round())
         {
             self.batch.end = self.count_through(milestone.position);
         }

@@ -102,7 +102,9 @@ impl ServiceReplica {
         program: &mut dyn Program,
     ) -> Result<(Run, VerdictsRead), StoreError> {
         self.batch.is_store_open = true;
-        run(program, self.calls[index].transaction(), setting)
+        let ended = run(program, self.calls[index].transaction(), setting);
+        self.batch.is_amid_call = ended.is_err();
+        ended
     }
 
     /// R-EVIDENCE: runs a call that has just failed once more, alone in its batch. The failure may have come from the

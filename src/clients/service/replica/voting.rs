@@ -97,6 +97,11 @@ const fn hint_of(said: &Said) -> Option<Hinted> {
     }
 }
 
+/// Such a message is sent only once, and its fate says nothing about the votes.
+const fn is_of_comparison(message: &Message<'_>) -> bool {
+    matches!(message, Message::Compare(_) | Message::Hashes(_))
+}
+
 /// Only the ledger's own transactions have no sender, so no client can forge a decision.
 fn is_from_ledger(transaction: &Transaction<'_>) -> bool {
     transaction.sender.unwrap_or_default().get() == 0
@@ -214,8 +219,11 @@ impl ServiceReplica {
             return Ok(());
         };
         if self.voting.is_in_flight && transaction.data == self.voting.last_sent {
-            self.on_read_back(message, now);
-            return Ok(());
+            if !is_of_comparison(&message) {
+                self.on_read_back(message, now);
+                return Ok(());
+            }
+            self.voting.is_in_flight = false;
         }
         let Voting { process: own_process, has_said_hello, .. } = self.voting;
         match message {
@@ -230,6 +238,9 @@ impl ServiceReplica {
                 mutate!(FindNamesake => return Ok(()));
                 return Err(Stop::NameInUse);
             }
+            Message::Hello { replica, .. } if replica != self.options.name => self.comparing.on_peers_hello(now),
+            Message::Compare(compare) => self.on_compare(&compare, transaction.seq.get(), now),
+            Message::Hashes(report) => self.on_hashes(&report, now),
             Message::Doubt { replica, call } => self.doubts.on_peers_doubt(replica, call),
             _ => {}
         }
@@ -304,6 +315,9 @@ impl ServiceReplica {
     pub fn on_refused(&mut self, is_too_long: bool, now: LocalTime) {
         let voting = &mut self.voting;
         voting.is_in_flight = false;
+        if Message::parse(&voting.last_sent).is_some_and(|message| is_of_comparison(&message)) {
+            return self.comparing.on_refused();
+        }
         voting.refused_at = Some(now);
         voting.on_dropped();
         if is_too_long {
@@ -322,6 +336,7 @@ impl ServiceReplica {
             Some(notice) => Some(notice).filter(|notice| self.voting.may_send(notice, now)),
             None => self.due_vote(now)?,
         };
+        let message = message.or_else(|| self.comparing.take_message(&self.options.name));
         let Some(message) = message.or_else(|| self.due_reminder(now)) else { return Ok(None) };
         self.voting.last_sent = message;
         self.voting.sent_at = now;

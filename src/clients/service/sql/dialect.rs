@@ -1,6 +1,7 @@
 //! What differs between databases. The default methods are standard SQL, for a database that is not known.
 use ordain_session::shared::batch::Transaction;
 
+use super::compare::Hashing;
 use super::faults::{Claim, Exception};
 use super::host::{Host, Row, Sql, Statement};
 use super::tables::{IdSearch, Layout};
@@ -40,6 +41,11 @@ pub(super) enum Undo {
 pub(super) trait Dialect {
     fn layout(&self) -> Layout {
         Layout { key_type: "BIGINT", insert: "INSERT", search: IdSearch::Index }
+    }
+
+    /// How the user's tables are hashed, if the library knows.
+    fn hashing(&self) -> Option<&'static dyn Hashing> {
+        None
     }
 
     /// Prepares the first call, whatever has ended the last process. The caller commits.

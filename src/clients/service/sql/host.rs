@@ -21,6 +21,21 @@ pub enum Value {
     Text(String),
 }
 
+/// A value as SQLite stores it.
+#[derive(Clone, Copy, Debug)]
+pub enum Stored<'a> {
+    /// `NULL`.
+    Null,
+    /// An integer.
+    Integer(i64),
+    /// A floating-point number.
+    Real(f64),
+    /// A text in UTF-8, which need not be valid.
+    Text(&'a [u8]),
+    /// A blob.
+    Blob(&'a [u8]),
+}
+
 /// A statement of the library's own.
 #[non_exhaustive]
 pub struct Statement {
@@ -82,6 +97,8 @@ pub trait Host {
     fn query_bound(&mut self, query: &Statement) -> Sql<Vec<Row>> {
         self.query(&query.inlined())
     }
+    /// Only for SQLite: passes on each value of a query's rows, which may be too many to hold in memory.
+    fn scan(&mut self, sql: &str, on_value: &mut dyn FnMut(Stored<'_>)) -> Sql<()>;
     /// Only for PostgreSQL: runs statements that return nothing. Whatever they keep or undo has only
     /// [changed rows](super::is_about_rows), so the driver may keep its prepared statements.
     fn run_command(&mut self, sql: &str) -> Sql<()> {

@@ -10,10 +10,12 @@
 //! | `tables`, `rows` | the library's tables; statements for many of their rows |
 //! | `keys`, `filter` | for SQLite: how an id is found in those tables |
 //! | `dialect`, `sqlite`, `postgres` | what differs between databases |
+//! | `compare` | hashes the user's tables |
 //! | `own_commits` | for PostgreSQL: why a call cannot share its commit |
 //! | `tokens`, `statements` | what a statement may do besides changing rows |
 //! | `dice` | for SQLite: the random numbers of a call |
 
+mod compare;
 mod dialect;
 mod dice;
 mod faults;
@@ -33,7 +35,7 @@ mod tokens;
 
 pub use self::dice::draw;
 pub use self::faults::{Cause, Exception, OpenError};
-pub use self::host::{Host, OnFailure, Row, Sql, Statement, Value, columns};
+pub use self::host::{Host, OnFailure, Row, Sql, Statement, Stored, Value, columns};
 pub use self::statements::{Statements, ends_transaction, is_about_rows};
 pub use self::store::SqlStore;
 pub use self::tables::OPEN;

@@ -4,6 +4,7 @@
 //! each call must leave that count at zero. Rows that were broken before are not in it.
 use ordain_session::shared::batch::Transaction;
 
+use super::compare::{Hashing, SqliteHashing};
 use super::dialect::{
     Checked, Dialect, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, names_several, require_lock, rolled_back,
 };
@@ -156,6 +157,10 @@ fn is_damaged(host: &mut dyn Host) -> Sql<bool> {
 }
 
 impl Dialect for Sqlite {
+    fn hashing(&self) -> Option<&'static dyn Hashing> {
+        Some(&SqliteHashing)
+    }
+
     fn layout(&self) -> Layout {
         // With `OR FAIL`, SQLite keeps no copy of the changed pages to undo a single statement.
         Layout { key_type: "INTEGER", insert: "INSERT OR FAIL", search: IdSearch::Keys }

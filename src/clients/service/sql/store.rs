@@ -6,6 +6,7 @@
 use ordain_session::shared::bookmark::Bookmark;
 use ordain_types::{OrderNo, Timestamp};
 
+use super::compare::{Comparer, Reader};
 use super::dialect::{Checked, Dialect, Run, Undo, Unknown, misuse, rolled_back};
 use super::faults::{Claim, Exception, OpenError};
 use super::host::{Host, OnFailure, Sql, columns, parse};
@@ -14,6 +15,7 @@ use super::sqlite::Sqlite;
 use super::tables::{Expiry, OPEN, Tables};
 use crate::call::Call;
 use crate::record::Record;
+use crate::slice::{Slice, TableRange};
 use crate::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};
 
 /// The state of the connection's transaction.
@@ -37,6 +39,7 @@ pub struct SqlStore<'h> {
     tables: Tables,
     state: State,
     expiry: Expiry,
+    comparer: Comparer,
     /// The call for which the function has run last.
     running: OrderNo,
     /// Whether the transaction may have changes that were neither kept nor undone.
@@ -95,6 +98,7 @@ impl<'h> SqlStore<'h> {
             tables,
             state: State::Closed,
             expiry: Expiry::Done,
+            comparer: Comparer::default(),
             running: OrderNo::default(),
             is_dirty: false,
             has_failed: false,
@@ -211,6 +215,16 @@ impl<'h> SqlStore<'h> {
     /// Names the tables in which replicas may differ.
     pub fn set_local_tables(&mut self, names: Vec<String>) {
         self.dialect.set_local_tables(&names);
+        self.comparer.local_tables = names;
+    }
+
+    /// Reads the user's tables in a transaction of its own. `None` if the library cannot hash them in this database.
+    fn read_tables<T>(&mut self, read: impl FnOnce(&mut Comparer, &mut Reader<'_>) -> Sql<T>) -> Sql<Option<T>> {
+        let Some(hashing) = self.dialect.hashing() else { return Ok(None) };
+        self.note_reading()?;
+        let found = read(&mut self.comparer, &mut Reader::begin(self.host, &mut *self.dialect, hashing)?)?;
+        self.end_reading()?;
+        Ok(Some(found))
     }
 
     /// Whether the host wants the replica to go on.
@@ -396,6 +410,15 @@ impl Store for SqlStore<'_> {
 
     fn why_no_rerun(&mut self) -> Result<Option<String>, StoreError> {
         Ok(self.dialect.why_no_rerun().map(String::from))
+    }
+
+    fn next_slice(&mut self, from: &str, is_quiet: bool) -> Result<Option<Slice>, StoreError> {
+        Ok(self.read_tables(|comparer, reader| comparer.next_slice(reader, from, is_quiet))?)
+    }
+
+    fn hash(&mut self, ranges: &[TableRange]) -> Result<Vec<Option<u64>>, StoreError> {
+        let hashes = self.read_tables(|comparer, reader| comparer.hash(reader, ranges))?;
+        Ok(hashes.unwrap_or_else(|| vec![None; ranges.len()]))
     }
 
     fn test_write(&mut self) -> Result<(), StoreError> {

@@ -115,6 +115,7 @@ impl Services {
                 Message::Overruled { replica, by } => slot.on_overruled(replica, by),
                 Message::Decision(_) => slot.on_told(),
                 Message::Rival(_) | Message::Doubt { .. } | Message::Observers(..) => {}
+                Message::Compare(_) | Message::Hashes(_) => {}
             }
             // Every message is answered with a decision, even a void one.
             self.with_news.set(index, !matches!(message, Message::Decision(_)));

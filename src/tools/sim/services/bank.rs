@@ -160,6 +160,11 @@ impl Account {
         }
     }
 
+    /// What replicas compare of it.
+    pub(super) const fn hash(&self) -> u64 {
+        self.balance.cast_unsigned() << 32 ^ self.applied as u64
+    }
+
     /// What it tells the later shards, once it has applied the transfer.
     pub(super) fn verdict(&self, transfer: &Transfer) -> Option<Vec<u8>> {
         let gives_one = matches!(transfer.verdicts, Verdicts::Chain | Verdicts::All);

@@ -24,6 +24,8 @@ pub(super) enum Tried {
     Unavailable,
     Doubt,
     Overruled,
+    Comparison,
+    StopForData,
     ForcedFailure,
     Veto,
     SharedCommit,
@@ -68,7 +70,7 @@ pub(super) enum Tried {
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 62] = [
+const ROWS: [(Tried, &str, u64); 64] = [
     (Tried::Answer, "answers", 5_400),
     (Tried::LaterResult, "results_of_later_shards", 750),
     (Tried::LongResult, "long_results", 150),
@@ -90,6 +92,8 @@ const ROWS: [(Tried, &str, u64); 62] = [
     (Tried::Unavailable, "calls_abandoned_for_a_dead_shard", 280),
     (Tried::Doubt, "doubts", 740),
     (Tried::Overruled, "replicas_overruled", 7),
+    (Tried::Comparison, "slices_hashed", 1_000),
+    (Tried::StopForData, "stops_for_other_data", 5),
     (Tried::ForcedFailure, "failures_by_faulty_replicas", 220),
     (Tried::Veto, "failed_by_the_operator", 56),
     (Tried::SharedCommit, "commits_of_several_calls", 2_100),

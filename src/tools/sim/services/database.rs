@@ -4,7 +4,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ordain_client::{BatchLost, Bookmark, Commit, Failure, Kept, Record, Store, StoreError, StoredId};
+use ordain_client::{
+    BatchLost, Bookmark, Commit, Failure, Kept, Record, Slice, Store, StoreError, StoredId, TableRange,
+};
 use ordain_os::poll;
 use ordain_types::{NodeId, OrderNo, Span, Timestamp};
 
@@ -20,6 +22,8 @@ const FREEZE: Span = Span::secs(5);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tables {
     pub(super) account: Account,
+    /// A table that no call reads or writes. It is 0 unless the database is damaged.
+    pub(super) notes: u64,
     /// Those that have expired stay here, for the checks.
     pub(super) rows: Vec<Rc<Row>>,
     pub(super) expired_before: Timestamp,
@@ -276,6 +280,23 @@ impl Store for Connection {
         }
         self.truncate_batch(0);
         self.work()
+    }
+
+    /// Each of the two tables is a slice, so that a pass has several.
+    fn next_slice(&mut self, from: &str, _is_quiet: bool) -> Result<Option<Slice>, StoreError> {
+        self.require_no_batch();
+        let (table, next) = if from.is_empty() { ("account", "notes") } else { ("notes", "") };
+        Ok(Some(Slice::new(vec![TableRange::new(table, "")], next)))
+    }
+
+    fn hash(&mut self, ranges: &[TableRange]) -> Result<Vec<Option<u64>>, StoreError> {
+        self.require_no_batch();
+        self.work()?;
+        self.count(Tried::Comparison);
+        let disk = self.host.disk.borrow();
+        // A report cannot tell 0 from 1.
+        let hash_of = |range: &TableRange| if range.table == "notes" { disk.notes + 1 } else { disk.account.hash() };
+        Ok(ranges.iter().map(|range| Some(hash_of(range))).collect())
     }
 
     fn why_no_rerun(&mut self) -> Result<Option<String>, StoreError> {

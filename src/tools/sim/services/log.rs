@@ -1,6 +1,6 @@
 //! What the programs of a schedule have done and heard, for the checks.
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Timestamp};
@@ -85,6 +85,8 @@ pub(super) struct Log {
     /// How many transactions are in the order.
     pub(super) ordered: usize,
     pub(super) is_healed: bool,
+    /// Whether a database has been given other data than its peers.
+    pub(super) is_damaged: bool,
     /// The last call from before the upgrade. No fault may fail one of those, since a store may have applied it.
     pub(super) upgraded_at: OrderNo,
     /// The shard that is dead. Callers do not wait for its answers.
@@ -107,6 +109,8 @@ pub(super) struct Log {
     pub(super) wronged: BTreeSet<(NodeId, CallId)>,
     /// The calls that have killed a replica, until the operator sees to them.
     pub(super) deadly: BTreeSet<(NodeId, ParticipantSeq)>,
+    /// How many processes have ended while their stores counted an attempt at a call.
+    pub(super) deaths: BTreeMap<(NodeId, CallId), usize>,
     /// The calls that the operator has tried to fail.
     pub(super) vetoed: BTreeSet<CallId>,
     pub(super) failed_by_veto: Vec<FailedByVeto>,

@@ -41,6 +41,9 @@ impl World {
             self.suffer_disaster()?;
             self.strike_for_a_while()?;
         }
+        if self.plan.trouble == Trouble::DamagedData {
+            self.damage_a_database()?;
+        }
         self.repeat_some_calls();
         self.finish()?;
         if self.plan.can_be_replayed() && one_in(&mut self.rng, 3) {
@@ -169,6 +172,17 @@ impl World {
             self.log.borrow_mut().dead_shard = None;
         }
         Ok(())
+    }
+
+    /// I53: the replica must stop, and only it. No replica is killed meanwhile, since its database might be copied.
+    fn damage_a_database(&mut self) -> Result<(), Broken> {
+        self.add_burst();
+        self.heal();
+        self.wake_replicas();
+        self.await_stops_beyond_cut()?;
+        self.replicas[0].disk.borrow_mut().notes = 1;
+        self.log.borrow_mut().is_damaged = true;
+        self.run_until("the damage to be found", |world| world.replicas[0].disk.borrow().notes == 0)
     }
 
     fn suffer_disaster(&mut self) -> Result<(), Broken> {

@@ -27,6 +27,8 @@ pub(super) enum Trouble {
     Declines,
     /// The first replica gives one wrong result.
     WrongResult,
+    /// The first of a shard's three replicas has other data, which no result shows.
+    DamagedData,
     /// No database takes writes.
     Outage,
     /// Some calls kill every replica, until the operator fails them.
@@ -123,7 +125,8 @@ pub(super) fn one_in(rng: &mut fastrand::Rng, count: u32) -> bool {
 impl Plan {
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
         let trouble = match rng.u32(0..30) {
-            0..11 => Trouble::None,
+            0..10 => Trouble::None,
+            10 => Trouble::DamagedData,
             11..15 => Trouble::Raises,
             15..17 => Trouble::Declines,
             17..20 => Trouble::HastyOperator,
@@ -179,6 +182,10 @@ impl Plan {
                 self.has_server_faults = false;
             }
             Trouble::WrongResult | Trouble::Declines => self.replicas = self.replicas.max(2),
+            Trouble::DamagedData => {
+                self.shards = self.shards.min(3);
+                self.replicas = 3;
+            }
             Trouble::DeadPeer => {
                 self.retention = pick(rng, &[self.retention, Retention::Few]);
                 self.replicas = 2;

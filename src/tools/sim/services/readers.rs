@@ -27,8 +27,8 @@ struct ReadOnly<'a> {
     /// The tables at the last reading of the bookmark. A program that reads later sees at least this.
     seen: Tables,
     readings: usize,
-    /// Only a bookmark from before a restore needs that.
-    has_read_votes: bool,
+    /// Only a bookmark from before a restore needs more than one.
+    readings_of_votes: usize,
 }
 
 impl Store for ReadOnly<'_> {
@@ -39,7 +39,7 @@ impl Store for ReadOnly<'_> {
     }
 
     fn votes(&mut self) -> Result<String, StoreError> {
-        self.has_read_votes = true;
+        self.readings_of_votes += 1;
         Ok(self.seen.votes.clone())
     }
 
@@ -103,6 +103,7 @@ impl Reader {
                 Err(FreshError::OtherHistory(SubscriptionError::BeyondCut { .. })) if log.restored_at.is_some() => {
                     log.coverage.count(Tried::FreshBeyondCut);
                 }
+                Err(FreshError::Differs) if log.is_damaged => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -129,12 +130,12 @@ impl Reader {
         Ok(self.read(database, Span::secs(60))?)
     }
 
-    fn read(&self, database: &Database, timeout: Span) -> Result<(), FreshError> {
+    pub(super) fn read(&self, database: &Database, timeout: Span) -> Result<(), FreshError> {
         let shard = database.shard;
         let ordered = self.log.borrow().ordered;
         let is_after_restore = self.log.borrow().restored_at.is_some();
         let mut connection =
-            ReadOnly { disk: &database.disk, seen: Tables::default(), readings: 0, has_read_votes: false };
+            ReadOnly { disk: &database.disk, seen: Tables::default(), readings: 0, readings_of_votes: 0 };
         self.fresh.wait_applied(shard, &mut connection, timeout)?;
 
         let mut log = self.log.borrow_mut();
@@ -142,7 +143,7 @@ impl Reader {
         if connection.readings > 1 {
             log.coverage.count(Tried::FreshAfterWait);
         }
-        if connection.has_read_votes {
+        if connection.readings_of_votes > 1 {
             log.coverage.count(Tried::FreshAcrossRestore);
         }
         let ended_at = log.now;

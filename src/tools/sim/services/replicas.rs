@@ -204,7 +204,21 @@ impl World {
         Ok(())
     }
 
+    /// Notes it if the replica's last process has ended amid an attempt at a call.
+    fn note_death(&self, index: usize) {
+        let ReplicaProcess { shard, ref disk, .. } = self.replicas[index];
+        let is_amid_attempt = disk.borrow().votes.split(' ').nth(5).is_some_and(|attempts| attempts != "0");
+        let is_current = disk.borrow().votes.starts_with("v3");
+        if let Some(call) = self.cluster.sequence(shard).nth(disk.borrow().rows.len())
+            && is_current
+            && is_amid_attempt
+        {
+            *self.log.borrow_mut().deaths.entry((shard, (call.order, call.ts))).or_default() += 1;
+        }
+    }
+
     fn start_replica(&mut self, index: usize) {
+        self.note_death(index);
         let ReplicaProcess { shard, cursor, health, trust_through, function, .. } = self.replicas[index];
         let warnings = Arc::clone(&self.replicas[index].warnings);
         let on_warning = move |text: &str| warnings.lock().expect("there is one thread").push(text.to_owned());
@@ -343,6 +357,13 @@ impl World {
             {
                 replica.trust_through = *order;
                 Tried::StopForResults
+            }
+            ServeError::Differs { how: Difference::OtherData(table), .. }
+                if table == "notes" && replica.disk.borrow().notes != 0 =>
+            {
+                let copy = self.replicas[index + 1].disk.borrow().clone();
+                *self.replicas[index].disk.borrow_mut() = copy;
+                Tried::StopForData
             }
             ServeError::NameInUse(_) if trouble == Trouble::Namesake && replica.shard.get() == 1 => {
                 replica.cursor = CursorId::new(Some(replica.shard), "b").expect("the name is valid");

@@ -24,8 +24,9 @@ const INSPECT_POSTGRES: &str = "SELECT current_setting('transaction_isolation') 
      max((relname = 'ordain_progress')::int) AS progress, max((relname = 'ordain_state')::int) AS state \
      FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
      WHERE relname IN ('ordain_progress', 'ordain_state') AND nspname = ANY (current_schemas(true))";
-const READ_BOOKMARKS: &str = "SELECT participant, bookmark FROM ordain_progress WHERE participant >= 0";
-const READ_VOTES: &str = "SELECT votes FROM ordain_state";
+const READ_POSITIONS: &str = "SELECT participant, bookmark, (SELECT votes FROM ordain_state) AS votes FROM ordain_progress WHERE participant >= 0";
+/// A query for a missing table would abort the program's transaction.
+const READ_BOOKMARKS: &str = "SELECT participant, bookmark, '' AS votes FROM ordain_progress WHERE participant >= 0";
 
 /// What a language knows of a reader's connection.
 pub struct ReadersConnection<'a> {
@@ -57,7 +58,6 @@ pub enum SqlStep {
 enum Asked {
     Inspection,
     Bookmarks,
-    Votes,
 }
 
 /// One wait for a database.
@@ -70,6 +70,8 @@ pub struct SqlWait {
     inspection: Option<&'static str>,
     /// A replica of 0.1.2 has no table for them.
     has_votes: bool,
+    /// The position among the votes that was read with the bookmark.
+    votes: String,
     asked: Asked,
 }
 
@@ -105,6 +107,7 @@ impl FreshReads {
             is_in_transaction: connection.is_in_transaction,
             inspection,
             has_votes: true,
+            votes: String::new(),
             asked: Asked::Inspection,
         })
     }
@@ -124,12 +127,10 @@ impl SqlWait {
         match self.wait.step()? {
             FreshStep::ReadBookmark => match self.inspection {
                 Some(query) => Ok(self.ask(Asked::Inspection, query)),
-                None => Ok(self.ask(Asked::Bookmarks, READ_BOOKMARKS)),
+                None => Ok(self.ask(Asked::Bookmarks, if self.has_votes { READ_POSITIONS } else { READ_BOOKMARKS })),
             },
-            FreshStep::ReadVotes if self.has_votes => Ok(self.ask(Asked::Votes, READ_VOTES)),
-            // There is no table of votes, and a query for it would abort the program's transaction.
             FreshStep::ReadVotes => {
-                self.wait.on_votes("")?;
+                self.wait.on_votes(&self.votes)?;
                 self.step()
             }
             FreshStep::Sleep => Ok(SqlStep::Sleep),
@@ -147,7 +148,6 @@ impl SqlWait {
         match self.asked {
             Asked::Inspection => self.on_inspection(rows.concat()),
             Asked::Bookmarks => self.on_bookmarks(rows),
-            Asked::Votes => Ok(self.wait.on_votes(rows.concat().first().map_or("", String::as_str))?),
         }
     }
 
@@ -174,8 +174,9 @@ impl SqlWait {
         let own = self.service.get().to_string();
         let mut other = None;
         for row in rows {
-            let [participant, bookmark] = columns(row).map_err(store_error)?;
+            let [participant, bookmark, votes] = columns(row).map_err(store_error)?;
             if participant == own {
+                self.votes = votes;
                 return self.on_bookmark(&bookmark);
             }
             other = Some(participant);

@@ -11,7 +11,8 @@ use std::io::Write as _;
 
 use ordain::{Connector, CursorId, NodeId, OrderNo, Span};
 pub use ordain_service::sql::{
-    Cause, Exception, Host, OnFailure, Row, Sql, Statement, Statements, Value, draw, ends_transaction, is_about_rows,
+    Cause, Exception, Host, OnFailure, Row, Sql, Statement, Statements, Stored, Value, draw, ends_transaction,
+    is_about_rows,
 };
 use ordain_service::sql::{OpenError, SqlStore};
 use ordain_service::{VerdictError, Verdicts};
@@ -46,6 +47,8 @@ pub struct Options {
     pub vote_timeout: Option<Span>,
     /// The name of the standby to stay behind.
     pub behind: Option<String>,
+    /// The tables that replicas do not compare.
+    pub local_tables: Vec<String>,
 }
 
 /// Warns once of each hazard in the schema, also of those that a migration brings.
@@ -124,10 +127,11 @@ fn warn_at_once(text: &str) {
 }
 
 fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dyn Host) -> Result<()> {
-    let store = SqlStore::open(host, options.participant).map_err(|error| match error {
+    let mut store = SqlStore::open(host, options.participant).map_err(|error| match error {
         OpenError::Argument(text) => Error::argument(text),
         OpenError::Store(exception) => store_error(exception),
     })?;
+    store.set_local_tables(options.local_tables.clone());
     let mut service = connector
         .service_with_watcher(cursor, store, warn_at_once)?
         .keep_results(options.keep_results.unwrap_or(ordain_client::KEEP_RESULTS))

@@ -1,6 +1,6 @@
 """What a replica needs of a database driver. What to make of it is decided in the native library."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from ._errors import InvalidArgumentError
@@ -70,6 +70,12 @@ class Database:
     def query(self, sql: str, *parameters: object) -> list[list[str]]:
         self.execute(sql, *parameters)
         return texts_of(self.own.fetchall())
+
+    def scan(self, sql: str) -> Iterator[tuple[object, ...]]:
+        """A query's rows, one at a time, with their values as they are stored."""
+        self.execute(sql)
+        for row in self.own:
+            yield tuple(row.values() if isinstance(row, Mapping) else row)
 
     def query_once(self, sql: str) -> list[list[str]]:
         return self.query(sql)

@@ -335,5 +335,6 @@ def _serve(
     speculate: bool,
     vote_timeout: float | None,
     behind: str | None,
+    local_tables: list[str],
     host: object,
 ) -> None: ...

@@ -155,6 +155,7 @@ class _Host:
         self.run_command = database.run_command
         self.query_once = database.query_once
         self.query = database.query
+        self.scan = database.scan
         self.statements = database.statements
         self.allow_prepared = database.allow_prepared
         self.commit = database.db.commit
@@ -236,6 +237,7 @@ def serve(
     speculate: bool = True,
     vote_timeout: float | None = None,
     behind: str | None = None,
+    local_tables: Iterable[str] = (),
     together_since_ns: None = None,
 ) -> None:
     """Runs one replica of a participant, until `stop` is set or an exception says why it cannot go on.
@@ -262,6 +264,10 @@ def serve(
     `replica` is this replica's name. Results are stored for `keep_results` seconds, by default for seven days. Ids are
     stored for good, so a call is never applied twice.
 
+    A service's replicas compare their tables in the background. One that differs from a majority stops. Two that differ
+    without a majority go on, but refuse fresh reads. `local_tables` names the tables that are not compared, such as an
+    outbox from which another program deletes rows. The function's results must not depend on those.
+
     `together` is an optional guard. It lists shards, this one among them, and a call that names any other service is
     declined.
 
@@ -280,7 +286,9 @@ def serve(
         raise TypeError(f"speculate must be True or False, not {type(speculate).__name__}")
     if together_since_ns is not None:
         raise TypeError("together_since_ns is gone, because every call to several services is atomic; remove it")
-    options = keep_results, list(together), trust_through, speculate, vote_timeout, behind
+    if isinstance(local_tables, str):
+        raise TypeError(f"local_tables must be a list of names, such as [{local_tables!r}]")
+    options = keep_results, list(together), trust_through, speculate, vote_timeout, behind, list(local_tables)
     database = _database_of(db)
     host = _Host(database, function, stop)
     try:

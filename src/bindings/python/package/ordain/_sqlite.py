@@ -9,7 +9,7 @@ import re
 import sqlite3
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ._database import Database, texts_of
@@ -194,6 +194,14 @@ class Sqlite(Database):
                 sql = self.without_types(sql, *parameters)
             self.execute(sql, *parameters)
             return texts_of(self.own.fetchall())
+        finally:
+            self.db.text_factory = text_factory
+
+    def scan(self, sql: str) -> Iterator[tuple[object, ...]]:
+        text_factory, self.db.text_factory = self.db.text_factory, bytearray
+        try:
+            self.execute(sql)
+            yield from self.own
         finally:
             self.db.text_factory = text_factory
 

@@ -15,6 +15,8 @@ pub enum FreshError {
     Timeout(String),
     /// The store is of another participant or cluster, or has applied what a restore or a rollback has lost.
     OtherHistory(SubscriptionError),
+    /// The store's data differs from another replica's. Read from a replica that accepts the read, if any does.
+    Differs,
     /// The key may not read this participant.
     Forbidden(NodeId),
     /// The store cannot be read.
@@ -34,6 +36,10 @@ impl fmt::Display for FreshError {
                      until this one is repaired. Cause of the mismatch: {error}"
                 )
             }
+            Self::Differs => f.write_str(
+                "this database differs from that of another replica, so it may be wrong. Read from another replica. \
+                 The replica's log names the table, and says how to repair it",
+            ),
             Self::Forbidden(id) => write!(
                 f,
                 "a fresh read needs permission to read participant {id}; create the key with `--read {id}`, or grant \

@@ -45,7 +45,8 @@ impl FreshReader {
     /// called, and they must read the latest commit each time.
     ///
     /// # Errors
-    /// If that takes longer than `timeout`, or the store is of another service or another history.
+    /// If that takes longer than `timeout`, if the store is of another service or another history, or if its data
+    /// differs from another replica's.
     pub fn wait_applied(&self, service: NodeId, store: &mut impl Store, timeout: Span) -> Result<(), FreshError> {
         let mut wait = self.begin(service, timeout);
         loop {

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 
 use ordain_os::{clock, poll};
-use ordain_service::VotePosition;
+use ordain_service::{DataState, VotePosition};
 use ordain_types::{Instance, LocalTime, NodeId, Span, mutate};
 use ordain_wire::history::Ancestry;
 
@@ -48,6 +48,8 @@ enum Phase {
         running: Instance,
         ancestry: Box<Ancestry>,
     },
+    /// The store has all calls, but its replica may have marked its data as different from a peer's (R-COMPARE).
+    CheckData,
     Done,
 }
 
@@ -99,7 +101,7 @@ impl FreshWait {
     /// Whether [`Self::on_votes`] could read this text.
     #[must_use]
     pub fn can_read_votes(text: &str) -> bool {
-        VotePosition::basis_in(text).is_ok()
+        VotePosition::basis_in(text).is_ok() && VotePosition::read(text).is_ok()
     }
 
     /// Goes as far as it can without the store, and without waiting.
@@ -117,6 +119,7 @@ impl FreshWait {
         }
         match self.phase {
             Phase::Done => Ok(FreshStep::Done),
+            Phase::CheckData => Ok(FreshStep::ReadVotes),
             _ if now >= self.deadline => Err(self.timed_out()),
             Phase::Read(at) if at <= now => Ok(FreshStep::ReadBookmark),
             Phase::CheckVotes { .. } => Ok(FreshStep::ReadVotes),
@@ -152,11 +155,18 @@ impl FreshWait {
         self.phase = Phase::Read(self.after_pause(clock::monotonic()));
     }
 
-    /// Takes the store's position among the votes, after a restore. Fails if the restore has lost `basis`, the last
-    /// vote on which the store's commits depend. Otherwise the servers are asked again, with the bookmark moved to the
-    /// running instance.
+    /// Takes the store's position among the votes, and fails if that marks its data as different.
+    ///
+    /// After a restore, it also fails if `basis` is lost, the last vote on which the store's commits depend. Otherwise
+    /// the servers are asked again, with the bookmark moved to the running instance.
     #[doc(hidden)]
     pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
+        if VotePosition::read(text)?.is_some_and(|position| position.data != DataState::Sound) {
+            return Err(FreshError::Differs);
+        }
+        if matches!(self.phase, Phase::CheckData) {
+            self.phase = Phase::Done;
+        }
         let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
         let position = self.bookmark.position().seq;
         let basis = VotePosition::basis_in(text)?;
@@ -187,7 +197,7 @@ impl FreshWait {
             Phase::Read(at) | Phase::AskServers(at) => *at,
             Phase::AwaitAnswer(_, question) => question.send_at,
             // A time in the past means at once.
-            Phase::CheckVotes { .. } | Phase::Done => self.begun_at,
+            Phase::CheckVotes { .. } | Phase::CheckData | Phase::Done => self.begun_at,
         };
         due.min(self.deadline)
     }
@@ -239,7 +249,7 @@ impl FreshWait {
         // The first end stays the target, or the wait for a busy service would never end.
         let target = self.target.filter(|first| first.instance == end.instance && first.seq <= end.seq).unwrap_or(end);
         if applied >= target.seq {
-            self.phase = Phase::Done;
+            self.phase = Phase::CheckData;
             return Ok(());
         }
         self.target = Some(target);

@@ -41,6 +41,7 @@ use self::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
 use self::reach::SchemaCode;
 use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences, Usage};
 use self::session::Session;
+use super::compare::{Hashing, PostgresHashing};
 use super::dialect::{Checked, Dialect, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, names_several, require_lock};
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement, columns};
@@ -497,6 +498,10 @@ fn one_row<const N: usize>(host: &mut dyn Host, query: &str) -> Sql<[String; N]>
 }
 
 impl Dialect for Postgres {
+    fn hashing(&self) -> Option<&'static dyn Hashing> {
+        Some(&PostgresHashing)
+    }
+
     fn recover(&mut self, host: &mut dyn Host) -> Sql<()> {
         self.remember_modes = remember_modes(host)?;
         // The sequences' stored positions count only for the bookmark with which they were stored. Release 0.1.2 moves

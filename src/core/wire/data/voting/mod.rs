@@ -10,8 +10,10 @@
 //! | `mod` | the messages |
 //! | `entry` | a vote's answer for one call |
 //! | `decision` | what the ledger appends after a vote |
+//! | `comparison` | how replicas compare their data |
 //! | `fields` | how numbers and texts are written |
 
+mod comparison;
 mod decision;
 mod entry;
 mod fields;
@@ -22,6 +24,7 @@ use alloc::vec::Vec;
 
 use ordain_types::{NodeId, OrderNo, Participants, Principal};
 
+pub use self::comparison::{Compare, Hashes, RANGES_BYTES_MAX, RANGES_MAX, Range, SLICE_END_MAX};
 pub use self::decision::{Decision, Failure, FailureCause, Hint, Note, Standing, Verdict};
 pub use self::entry::{Answer, Entry, VerdictsRead};
 pub use self::fields::List;
@@ -113,6 +116,10 @@ pub enum Message<'a> {
         /// The name of the peer.
         by: &'a str,
     },
+    /// A replica asks all replicas to hash some of their data.
+    Compare(Compare<'a>),
+    /// A replica has done so.
+    Hashes(Hashes<'a>),
     /// The operator fails a call, which the ledger does when it is that call's turn.
     Veto {
         /// The call's position.
@@ -160,6 +167,8 @@ impl<'a> Message<'a> {
             b'S' => Self::Skip { decided: input.word()?, through: input.word()?, order: input.order()? },
             b'D' => Self::Doubt { replica: input.text(NAME_MAX)?, call: input.word()? },
             b'U' => Self::Overruled { replica: input.text(NAME_MAX)?, by: input.text(NAME_MAX)? },
+            b'C' => Self::Compare(Compare::read(&mut input)?),
+            b'K' => Self::Hashes(Hashes::read(&mut input)?),
             b'F' => Self::Veto {
                 call: input.word()?,
                 order: input.order()?,
@@ -194,6 +203,8 @@ impl<'a> Message<'a> {
             Self::Skip { decided, through, order } => out.byte(b'S').word(decided).word(through).word(order.get()),
             Self::Doubt { replica, call } => out.byte(b'D').text(replica).word(call),
             Self::Overruled { replica, by } => out.byte(b'U').text(replica).text(by),
+            Self::Compare(compare) => compare.write(out.byte(b'C')),
+            Self::Hashes(hashes) => hashes.write(out.byte(b'K')),
             Self::Veto { call, order, participants, reason } => {
                 out.byte(b'F').word(call).word(order.get()).participants(participants).text(reason)
             }

@@ -81,6 +81,9 @@ fn for_each_message(mut check: impl FnMut(Message<'_>, &[u8])) {
     let standing = Standing { decided: 2, checksum: 3, skipped: 4, base: ORDER, pending: 5, awaited: 6 };
     let decision = Decision { after: 1, standing, notes: List::trusted(&notes) };
     let veto = Message::Veto { call: 1, order: ORDER, participants: YES.participants, reason: "hangs" };
+    let ranges = written(|bytes| Range { table: "t", rows: "all" }.write(bytes));
+    let compare = Compare { replica: "a", follows: 1, from: "s", to: "u", ranges: List::trusted(&ranges) };
+    let hashes = Hashes { replica: "a", request: 1, cost_ns: 2, hashes: Some(&[[3, 0, 0, 0, 0, 0, 0, 0]]) };
     for (message, fields) in [
         (Message::Hello { replica: "a", process: 1 }, "H 'a 1"),
         (Message::Rival(1), "R 1"),
@@ -88,6 +91,9 @@ fn for_each_message(mut check: impl FnMut(Message<'_>, &[u8])) {
         (Message::Skip { decided: 1, through: 2, order: ORDER }, "S 1 2 9"),
         (Message::Doubt { replica: "a", call: 1 }, "D 'a 1"),
         (Message::Overruled { replica: "a", by: "b" }, "U 'a 'b"),
+        (Message::Compare(compare), "C 'a 1 's 'u 't 'all"),
+        (Message::Hashes(hashes), "K 'a 1 2 x01 3"),
+        (Message::Hashes(Hashes { hashes: None, ..hashes }), "K 'a 1 2 x00"),
         (veto, "F 1 9 x020700000008000000 'hangs"),
         (Message::Observers(NodeId::new(7), NodeId::new(8)), "O x07000000 x08000000"),
         (Message::Decision(decision), &format!("= 1 2 3 4 9 x0500 6 {note_fields}")),

@@ -4,6 +4,7 @@
 //! only one thing from the decisions: whether a call has failed that a fault was allowed to fail.
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordain_client::ENDS_PROCESS;
 use ordain_types::{NodeId, OrderNo, TxId};
 use ordain_wire::data::votes;
 use ordain_wire::data::voting::FailureCause;
@@ -149,6 +150,9 @@ impl World {
         for shard in transfer.shards() {
             if log.vetoed.contains(&call) {
                 failure.reasons.push((shard, VETO_REASON.to_owned()));
+            }
+            if log.deaths.get(&(shard, call)).is_some_and(|deaths| *deaths >= 2) {
+                failure.reasons.push((shard, ENDS_PROCESS.to_owned()));
             }
             if log.wronged.contains(&(shard, call)) {
                 let reason = if self.plan.trouble == Trouble::Declines { DECLINED_BY_MISTAKE } else { RAISED };

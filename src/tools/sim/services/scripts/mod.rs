@@ -1,6 +1,8 @@
 //! Scripts of single cases. One for a rule passes with all rules, and fails without its own.
 //!
 //! The ledger's rules have such tests in its own crate. Replicas are numbered by shard, and then by name.
+mod attempts;
+mod comparing;
 mod deciding;
 mod differing;
 mod doubts;

@@ -1,7 +1,9 @@
 //! Stores of an earlier release go on, wherever they have stopped.
 use ordain_types::{Fix, NodeId, OrderNo};
 
-use super::steps::{expect_stop, has_warned, resume, rows, settle_a_call, transfer, veto_last_call};
+use super::steps::{
+    expect_stop, has_warned, restore_from, resume, rows, settle_a_call, transfer, veto_last_call, wait_ms,
+};
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::Broken;
 use crate::services::bank::{Kind, Transfer, Verdicts};
@@ -32,6 +34,23 @@ fn a_shard_that_has_applied_a_call_before_the_upgrade_is_left_out_of_its_vote() 
         assert!(world.log.borrow().coverage.has(Tried::Skip));
         world.empty_all_databases();
         world.finish()
+    });
+}
+
+/// The replica counts an attempt at the second call in its store, but commits no call, since the other shard is down.
+#[test]
+fn an_old_store_stays_usable_if_a_restore_loses_only_its_skip() {
+    assert_passes(calm_plan(2, 1), |world| {
+        leave_behind(world, &[SHARD, OTHER], &[Kind::Sound; 2], 0, &[1, 1])?;
+        wait_ms(world, 20)?;
+        let backup = world.backup();
+        resume(world, 0);
+        world.run_until("the attempt", |world| world.replicas[0].disk.borrow().votes.starts_with("v3"))?;
+        world.replicas[0].process.kill();
+        restore_from(world, backup)?;
+        world.finish()?;
+        assert!(world.replicas[0].last_stop.is_none());
+        Ok(())
     });
 }
 
