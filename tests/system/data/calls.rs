@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
     Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, Kept, NodeId, Options, OrderNo, Record,
-    SendError, ServeError, Span, Store, StoreError, StoredId,
+    SendError, Span, Store, StoreError, StoredId,
 };
 
 use crate::support::data::failure;
