@@ -117,19 +117,24 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     let Some(python) = python() else {
         return not_tested("there is no other reader: pip install hdrhistogram, or set ORDAIN_TEST_PYTHON");
     };
-    for path in [dir.join("a.hlog"), dir.join("m.hlog"), own] {
+    // The server goes on writing, so both readers get a copy of its finished rows.
+    let written = fs::read_to_string(own).unwrap();
+    fs::write(dir.join("server.hlog"), &written[..=written.rfind('\n').unwrap()]).unwrap();
+    // A server's log has one significant digit, and the two readers round differently.
+    for (name, tolerance) in [("a.hlog", 1.0 / 50.0), ("m.hlog", 1.0 / 50.0), ("server.hlog", 1.0 / 16.0)] {
+        let path = dir.join(name);
         let mut command = Command::new(&python);
         command.args(["-c", PYTHON]).arg(&path);
         let theirs: BTreeMap<String, (u64, u64, f64)> = serde_json::from_slice(&done(command).stdout).unwrap();
         let ours = shown(&path);
-        // The server goes on writing: it may have a row more by now.
-        let lacking: Vec<_> = ours.keys().filter(|tag| !theirs.contains_key(*tag)).collect();
-        assert!(lacking.iter().all(|tag| *tag == "host_pauses"), "{lacking:?}");
+        assert!(ours.keys().eq(theirs.keys()), "{name}: {theirs:?}, but here {ours:?}");
         for (tag, (rows, count, max_ns)) in theirs {
             let (our_rows, our_count, max_us) = ours[&tag];
-            assert!(our_rows - rows <= 2 && our_count >= count, "{tag}: {rows} rows, {our_rows} here");
-            let is_near = (max_ns / 1_000.0 - max_us).abs() <= max_us / 16.0;
-            assert!(our_count > count || is_near, "{tag}: {max_ns} ns, {max_us} us here");
+            assert_eq!((our_rows, our_count), (rows, count), "{name}: {tag}");
+            assert!(
+                (max_ns / 1_000.0 - max_us).abs() <= max_us * tolerance,
+                "{name}: {tag}: {max_ns} ns, {max_us} us here"
+            );
         }
     }
 }
