@@ -49,6 +49,20 @@ impl fmt::Display for BatchLost {
 
 impl Error for BatchLost {}
 
+/// Like [`BatchLost`], but the first `left` calls that the store has kept are still there.
+#[derive(Debug)]
+pub(crate) struct CallsLost {
+    pub(crate) left: usize,
+}
+
+impl fmt::Display for CallsLost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the store has rolled back all but {} calls of its batch", self.left)
+    }
+}
+
+impl Error for CallsLost {}
+
 /// Whether another call may join the batch after the one that a [`Store`] has just kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

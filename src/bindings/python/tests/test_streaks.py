@@ -38,8 +38,9 @@ def numbers(first, count, step=1):
 
 
 def lost_batches(runs):
-    """From the order number of each run. A call that has to wait for its vote only runs twice in a row."""
-    return sum(later < earlier for earlier, later in itertools.pairwise(runs))
+    """From the order number of each run. A failure may also undo the two calls before it, which is no lost batch."""
+    places = {order: place for place, order in enumerate(sorted(set(runs)))}
+    return sum(places[later] < places[earlier] - 2 for earlier, later in itertools.pairwise(runs))
 
 
 def draw(db, call):
@@ -114,6 +115,19 @@ def test_a_call_that_ends_a_streak_changes_no_other_call(cluster, connect, odd_c
 
 
 @on_postgres
+def test_a_failure_in_a_group_of_calls_changes_no_other_call(cluster, connect):
+    connect(autocommit=True).execute("CREATE TABLE numbered (id serial)")
+    odd_calls = [("decline", "declined"), ("catch", "failed"), ("SELECT lastval()", "failed")]
+    steps = []
+    for number in range(1, 361):
+        steps.append((DRAW, str(number)))
+        # With this gap, the odd calls have every place in a group.
+        if number % 29 == 0 or number % 47 == 0:
+            steps.append(odd_calls[0] if number % 2 else odd_calls[number % 3])
+    assert answers(cluster, connect(), draw, [call for call, _ in steps]) == [answer for _, answer in steps]
+
+
+@on_postgres
 def test_a_stored_function_sees_no_number_of_an_earlier_call(cluster, connect):
     other = connect(autocommit=True)
     other.execute(
@@ -155,7 +169,7 @@ def test_no_batch_runs_again_that_drew_from_a_sequence_which_cannot_be_set_back(
         draw(db, call)
 
     assert answers(cluster, db, function, [*[DRAW] * STREAK, "refuse", DRAW]) == [*[""] * STREAK, "declined", ""]
-    assert lost_batches(runs) == 0
+    assert runs == sorted(runs)
 
 
 @on_postgres

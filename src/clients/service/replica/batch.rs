@@ -119,11 +119,13 @@ impl OpenBatch {
         Ok(self.truncate(first_undone).filter(|_| first_undone == index))
     }
 
-    /// The store has rolled back all calls by itself.
-    pub(super) fn on_lost(&mut self) {
-        self.is_store_open = false;
+    /// The store has by itself rolled back all but the first `left` calls with effects.
+    pub(super) fn on_lost(&mut self, left: usize) {
+        self.is_store_open = left > 0;
         self.is_amid_call = false;
-        self.truncate(0);
+        let mut with_effects = (0..self.tried.len()).filter(|index| self.tried[*index].has_effects);
+        let last_left = left.checked_sub(1).and_then(|place| with_effects.nth(place));
+        self.truncate(last_left.map_or(0, |index| index + 1));
     }
 
     /// Forgets the calls from `index` on, and returns the first of them.

@@ -51,7 +51,7 @@ use crate::position::{DataState, VotePosition};
 use crate::record::Record;
 use crate::run::Program;
 use crate::stop::Stop;
-use crate::store::{BatchLost, Store, StoreError};
+use crate::store::{BatchLost, CallsLost, Store, StoreError};
 
 /// R-HOLD: the least that undecided calls may keep back decided ones, or a question that needs the store.
 const HOLD_MIN: Span = Span::millis(50);
@@ -255,8 +255,8 @@ impl ServiceReplica {
         }
         self.watch_shards(now);
         match self.work(now, program) {
-            Err(Stop::Store(error)) if error.is::<BatchLost>() => {
-                self.batch.on_lost();
+            Err(Stop::Store(error)) if error.is::<BatchLost>() || error.is::<CallsLost>() => {
+                self.batch.on_lost(error.downcast_ref::<CallsLost>().map_or(0, |lost| lost.left));
                 self.voting.on_corrected();
                 Ok(Step::Worked)
             }

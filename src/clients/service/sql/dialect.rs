@@ -30,8 +30,8 @@ pub(super) enum Checked {
 
 pub(super) enum Undo {
     Done,
-    /// The batch's calls shared a savepoint, so all are undone. The transaction is as `begin` has left it.
-    WithEarlierCalls,
+    /// Earlier calls shared its savepoint, and only so many are left. With 0, the transaction is as `begin` has left it.
+    WithEarlierCalls(usize),
     /// A return to a savepoint is not enough, so the whole transaction must be rolled back.
     NeedsRollback,
 }
@@ -98,8 +98,9 @@ pub(super) trait Dialect {
         Ok(Checked::MayHaveEnded)
     }
 
-    /// Makes the same check, and adds the call to the batch. If this fails, so does the call.
-    fn keep(&mut self, host: &mut dyn Host, _kept: usize) -> Sql<Kept> {
+    /// Makes the same check, and adds the call to the batch. If this fails, so does the call. `may_lose_some`
+    /// says whether the replica can take an [`Undo::WithEarlierCalls`] above 0.
+    fn keep(&mut self, host: &mut dyn Host, _kept: usize, _may_lose_some: bool) -> Sql<Kept> {
         host.run(RELEASE)?;
         Ok(Kept::Shared)
     }

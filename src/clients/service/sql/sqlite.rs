@@ -248,7 +248,7 @@ impl Dialect for Sqlite {
         Ok(Checked::MayHaveEnded)
     }
 
-    fn keep(&mut self, host: &mut dyn Host, _kept: usize) -> Sql<Kept> {
+    fn keep(&mut self, host: &mut dyn Host, _kept: usize, _may_lose_some: bool) -> Sql<Kept> {
         let schema = self.check_keys(host)?;
         if self.is_sharing {
             // The function may have caught an error that has rolled back the transaction. The reset, which the next
@@ -280,7 +280,7 @@ impl Dialect for Sqlite {
         if self.enforces_keys {
             self.schema = self.read_schema(host)?;
         }
-        Ok(Undo::WithEarlierCalls)
+        Ok(Undo::WithEarlierCalls(0))
     }
 
     fn roll_back(&mut self, host: &mut dyn Host, count: usize) -> Sql<Option<usize>> {

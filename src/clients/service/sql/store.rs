@@ -16,7 +16,7 @@ use super::tables::{Expiry, OPEN, Tables};
 use crate::call::Call;
 use crate::record::Record;
 use crate::slice::{Slice, TableRange};
-use crate::store::{BatchLost, Commit, Failure, Kept, Store, StoreError, StoredId};
+use crate::store::{BatchLost, CallsLost, Commit, Failure, Kept, Store, StoreError, StoredId};
 
 /// The state of the connection's transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -358,7 +358,8 @@ impl Store for SqlStore<'_> {
     }
 
     fn keep(&mut self) -> Result<Kept, Failure> {
-        let kept = self.dialect.keep(self.host, self.kept.len());
+        // The follower of old votes, whose runs are never tentative, can only begin a batch anew.
+        let kept = self.dialect.keep(self.host, self.kept.len(), self.on_failure == OnFailure::StayQuiet);
         let kept = kept.map_err(|exception| self.failure_of_check(exception))?;
         self.is_dirty = false;
         self.kept.push(self.running);
@@ -380,7 +381,12 @@ impl Store for SqlStore<'_> {
                 Ok(())
             }
             // The calls get a savepoint each when they run again, so this loss does not repeat.
-            Ok(Undo::WithEarlierCalls) => {
+            Ok(Undo::WithEarlierCalls(left @ 1..)) => {
+                self.kept.truncate(left);
+                self.is_dirty = false;
+                Err(CallsLost { left }.into())
+            }
+            Ok(Undo::WithEarlierCalls(0)) => {
                 self.kept.clear();
                 self.is_dirty = false;
                 self.state = State::Unused;

@@ -5,7 +5,14 @@
 //!
 //! **Limit.** Each lost batch doubles the streak that is needed. So however calls fail, a process loses
 //! [`DOUBLINGS_MAX`] batches, and then at most one in 65,536 calls.
+//!
+//! PostgreSQL also limits the savepoints of a batch. So while failures are rare, [`GROUP`] calls of a large batch share
+//! one even without a long streak. A failure then undoes only its group.
 
+/// As many calls follow a failure with a savepoint each, so that the failed call has its own when it runs again.
+const GROUP: usize = 3;
+/// With more failures among the last 64 runs, groups would cost more runs than they save round trips.
+const RECENT_FAILURES_MAX: u32 = 8;
 const STREAK_MIN: u64 = 256;
 const DOUBLINGS_MAX: u32 = 8;
 
@@ -14,6 +21,8 @@ pub(super) struct Streak {
     /// The calls that were kept since one has needed its savepoint, or might have.
     calls: u64,
     lost_batches: u32,
+    /// A bit for each of the last runs, which is set if it has ended a streak.
+    recent: u64,
 }
 
 impl Streak {
@@ -22,11 +31,18 @@ impl Streak {
         self.calls >= STREAK_MIN << self.lost_batches.min(DOUBLINGS_MAX)
     }
 
+    /// Whether the next call may share a savepoint that `sharers` calls have already.
+    pub(super) const fn may_join(&self, sharers: usize) -> bool {
+        sharers < GROUP && self.calls >= GROUP as u64 && self.recent.count_ones() <= RECENT_FAILURES_MAX
+    }
+
     pub(super) const fn extend(&mut self) {
+        self.recent <<= 1;
         self.calls += 1;
     }
 
     pub(super) const fn end(&mut self) {
+        self.recent = self.recent << 1 | 1;
         self.calls = 0;
     }
 

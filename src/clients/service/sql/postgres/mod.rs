@@ -66,6 +66,8 @@ const ANY_SEQUENCE: &str = "(SELECT 1 FROM pg_sequence LIMIT 1)";
 /// PostgreSQL caches 64 subtransactions of a transaction. One more would slow every reader on that server. The
 /// library's own rows take the rest.
 const SAVEPOINTS_MAX: usize = 61;
+/// A batch's first calls have a savepoint each, since a small batch stays far from that limit.
+const UNGROUPED_CALLS: usize = 8;
 /// SQLSTATEs.
 const QUERY_CANCELED: &str = "57014";
 const SEQUENCE_EXHAUSTED: &str = "2200H";
@@ -144,8 +146,10 @@ struct Batch {
     first_sequences: Sequences,
     /// Whether its calls may go on sharing the savepoint with which it has begun.
     may_share: bool,
-    /// How many of its calls have needed no new savepoint.
-    shared_calls: usize,
+    /// For each savepoint but the first, released or not, how many calls were kept before it.
+    savepoints: Vec<usize>,
+    /// Whether calls that were kept may have drawn from sequences since the innermost savepoint.
+    has_unread_draws: bool,
     /// How many calls were kept before the innermost savepoint. A return to that undoes any others.
     kept_before_savepoint: usize,
     /// Whether that savepoint is worth keeping as a mark, as it is before a call to several shards.
@@ -272,6 +276,12 @@ impl Postgres {
         format!("{SAVEPOINT}; {}", self.remember_modes)
     }
 
+    /// If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run again.
+    /// Deferred constraints need a round trip after each call anyway.
+    const fn can_share_savepoints(&self) -> bool {
+        self.batch.has_plain_sequences && !self.batch.deferred.has_any()
+    }
+
     /// Whether the innermost savepoint is shared by calls that were kept.
     const fn is_shared(&self, kept: usize) -> bool {
         self.batch.kept_before_savepoint < kept
@@ -317,7 +327,7 @@ impl Postgres {
 
     /// Reads where the calls that share a savepoint have left the sequences.
     fn catch_up_with_sequences(&mut self, host: &mut dyn Host) -> Sql<()> {
-        if !self.batch.may_share || self.batch.has_ended || self.sequences.is_empty() {
+        if !std::mem::take(&mut self.batch.has_unread_draws) || self.batch.has_ended || self.sequences.is_empty() {
             return Ok(());
         }
         self.read_sequences_after(host, "")
@@ -383,6 +393,8 @@ impl Postgres {
         }
         self.batch.may_share = false;
         self.batch.kept_before_savepoint = kept + 1;
+        self.batch.savepoints.push(kept + 1);
+        self.batch.has_unread_draws = false;
         self.batch.is_savepoint_wanted = false;
         self.batch.are_modes_imitated = self.batch.deferred.has_any();
         Ok(())
@@ -564,10 +576,7 @@ impl Dialect for Postgres {
         self.why_no_rerun = self.find_why_no_rerun(host)?;
         self.batch.reason_for_commits =
             if survey.has_temporary { Some(Reason::TemporaryTable) } else { self.reason_in_constraints() };
-        // If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run
-        // again. Deferred constraints need a round trip after each call anyway.
-        self.batch.may_share =
-            self.streak.is_long() && self.batch.has_plain_sequences && !self.batch.deferred.has_any();
+        self.batch.may_share = self.streak.is_long() && self.can_share_savepoints();
         Ok(())
     }
 
@@ -666,7 +675,7 @@ impl Dialect for Postgres {
         Ok(Checked::StillOpen)
     }
 
-    fn keep(&mut self, host: &mut dyn Host, kept: usize) -> Sql<Kept> {
+    fn keep(&mut self, host: &mut dyn Host, kept: usize, may_lose_some: bool) -> Sql<Kept> {
         if let Some(reason) = self.last_run.reason_for_commit.clone() {
             // The call may have left state that only a commit ends, such as a `SET LOCAL`.
             self.keep_with_unknown_effects(host)?;
@@ -679,15 +688,17 @@ impl Dialect for Postgres {
             return Err(Exception::found("the function kept running after an error had aborted its transaction"));
         }
         // A new savepoint after each call costs a round trip. After a long streak of successful calls it is skipped, at
-        // the risk that a failure undoes the whole batch. A batch that has a savepoint for each call stays that way.
-        if self.batch.may_share && self.streak.is_long() {
-            self.batch.shared_calls += 1;
+        // the risk that a failure undoes the whole batch.
+        let may_group = may_lose_some && kept >= UNGROUPED_CALLS && self.can_share_savepoints();
+        let joins_group = may_group && self.streak.may_join(kept + 1 - self.batch.kept_before_savepoint);
+        if joins_group || (self.batch.may_share && self.streak.is_long()) {
+            self.batch.has_unread_draws = true;
         } else {
             self.keep_rows(host, kept)?;
         }
         self.last_run.is_open = false;
         self.streak.extend();
-        let is_full = kept + 1 - self.batch.shared_calls >= SAVEPOINTS_MAX;
+        let is_full = self.batch.savepoints.len() >= SAVEPOINTS_MAX;
         let has_lock_timeout = self.timed_out == Some(self.last_run.order);
         Ok(if is_full || has_lock_timeout { Kept::Last } else { Kept::Shared })
     }
@@ -706,18 +717,20 @@ impl Dialect for Postgres {
         }
         self.last_run.is_open = false;
         self.sequences.rewind(host, &mut self.usage).map_err(Exception::fatal)?;
-        if self.is_shared(kept) {
-            self.batch.shared_calls = 0;
-            self.streak.note_lost_batch();
-            self.plans.on_rows_rolled_back();
-            return Ok(Undo::WithEarlierCalls);
-        }
+        self.batch.has_unread_draws = false;
         let may_have_left_modes = self.last_run.effects() == Effects::Any && self.batch.has_forgetful_savepoint;
         if may_have_left_modes || self.has_met_imitated_modes(host)? {
             // Only a new transaction has the true modes.
             return Ok(Undo::NeedsRollback);
         }
-        Ok(Undo::Done)
+        if !self.is_shared(kept) {
+            return Ok(Undo::Done);
+        }
+        if self.batch.kept_before_savepoint == 0 {
+            self.streak.note_lost_batch();
+            self.plans.on_rows_rolled_back();
+        }
+        Ok(Undo::WithEarlierCalls(self.batch.kept_before_savepoint))
     }
 
     fn roll_back(&mut self, host: &mut dyn Host, count: usize) -> Sql<Option<usize>> {
@@ -726,12 +739,13 @@ impl Dialect for Postgres {
             // The last call may have been a migration, so the driver must forget its statements.
             return Ok(None);
         }
+        if std::mem::take(&mut self.batch.may_share) && count > 0 {
+            self.streak.note_lost_batch();
+        }
+        let innermost = Mark { kept: self.batch.kept_before_savepoint, state: self.sequences.clone() };
         self.catch_up_with_sequences(host)?;
-        let (mark, levels) = if std::mem::take(&mut self.batch.may_share) {
-            if count > 0 {
-                self.streak.note_lost_batch();
-            }
-            (Mark { kept: 0, state: self.batch.first_sequences.clone() }, 0)
+        let (mark, levels) = if innermost.kept <= count {
+            (innermost, 0)
         } else {
             let Some((mark, later)) = self.batch.marks.take_back_to(count) else { return Ok(None) };
             (mark, later + 1)
@@ -742,7 +756,7 @@ impl Dialect for Postgres {
         self.sequences.rewind_to(host, &mark.state, &mut self.usage)?;
         self.plans.on_rows_rolled_back();
         self.batch.kept_before_savepoint = mark.kept;
-        self.batch.shared_calls = self.batch.shared_calls.min(mark.kept);
+        self.batch.savepoints.retain(|kept| *kept <= mark.kept);
         self.batch.is_savepoint_wanted = true;
         self.batch.are_modes_imitated &= mark.kept > 0;
         self.batch.has_forgetful_savepoint &= mark.kept > 0;
