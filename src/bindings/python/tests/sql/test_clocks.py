@@ -108,6 +108,7 @@ def test_postgres_refuses_its_clock_and_dice_until_they_are_replaced(batch, conn
         db=db,
     )
     assert "the default of `outbox.sent` uses now()" in caplog.text
+    batch(("INSERT INTO outbox (text) VALUES (now())", ""), local_tables=["outbox"])
 
 
 @on_postgres

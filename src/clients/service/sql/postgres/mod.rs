@@ -7,7 +7,8 @@
 //! have changed what a name means.
 //!
 //! Round trips take most of the time, so a step sends its statements together. During a [streak](super::streak), calls
-//! about rows share the savepoint with which their batch begins, and the library sends nothing between them.
+//! about rows share the savepoint with which their batch begins, and the library sends nothing between them. In a
+//! shorter streak, a few calls share each savepoint.
 //!
 //! **Invariant.** Between two calls, the innermost savepoint is the next call's. The [marks](super::marks) are the
 //! savepoints of earlier calls, which were not released. All have the same name.
