@@ -30,7 +30,7 @@ pub(super) enum Checked {
 
 pub(super) enum Undo {
     Done,
-    /// Earlier calls shared its savepoint, and only so many are left. With 0, the transaction is as `begin` has left it.
+    /// Earlier calls shared its savepoint, and only so many are left. With 0, all is as `begin` has left it.
     WithEarlierCalls(usize),
     /// A return to a savepoint is not enough, so the whole transaction must be rolled back.
     NeedsRollback,
