@@ -154,7 +154,7 @@ impl Ranking {
             share: share(&state),
         };
         insert(&mut self.ranked, rank, state);
-        if is_standby(state.cursor) {
+        if is_standby(state.cursor) || state.cursor == CursorId::MOVING {
             insert(&mut self.standbys, state.oldest.map(Reverse), state);
         }
     }
@@ -279,6 +279,21 @@ fn publish_fullest(fullest: &[Option<BacklogState>; FULLEST], now: Timestamp, to
     }
 }
 
+/// Publishes the first standby among some cursors that were dropped. Without a cursor it shows no lag.
+pub fn publish_dropped_standby(mut dropped: impl Iterator<Item = CursorId>, to: &Order) {
+    publish_name(dropped.find(|cursor| is_standby(*cursor)).unwrap_or_default(), &to.standby_dropped);
+}
+
+/// Reads that standby from a server's gauges, by name and element.
+pub fn dropped_standby(gauge: impl Fn(&str, usize) -> Option<u64>) -> Option<CursorId> {
+    read_name(None, |word| gauge("standby_dropped", word)).filter(CursorId::is_named)
+}
+
+fn read_name(participant: Option<NodeId>, word_at: impl Fn(usize) -> Option<u64>) -> Option<CursorId> {
+    let name: [_; NAME_WORDS] = std::array::from_fn(|word| word_at(word).unwrap_or(0).to_le_bytes());
+    CursorId::from_padded(participant, name.as_flattened())
+}
+
 fn publish_name(cursor: CursorId, gauges: &[Gauge]) {
     for (gauge, word) in gauges.iter().zip(cursor.padded().as_chunks().0) {
         gauge.set(u64::from_le_bytes(*word));
@@ -325,11 +340,7 @@ impl Lag {
             let words = GAUGES.map(|name| gauge(name, row));
             // `WHOLE_ORDER` does not fit 32 bits, and so becomes `None`.
             let participant = words[0].and_then(|id| u32::try_from(id).ok()).map(NodeId::new);
-            let cursor_in = |gauges| {
-                let name: [_; NAME_WORDS] =
-                    std::array::from_fn(|word| gauge(gauges, row * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
-                CursorId::from_padded(participant, name.as_flattened())
-            };
+            let cursor_in = |gauges| read_name(participant, |word| gauge(gauges, row * NAME_WORDS + word));
             let Some(cursor) = cursor_in("backlog_cursor") else { continue };
             let overruled_by = cursor_in("backlog_overruled_by").filter(CursorId::is_named);
             let lag = Self::from_words(cursor, words.map(Option::unwrap_or_default));

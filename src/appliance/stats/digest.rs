@@ -207,6 +207,7 @@ pub const ROWS: &[(&str, &str)] = &[
     ("house", "peer_left"),
     ("order", "peer_unverified"),
     ("order", "backlog_overruled_by"),
+    ("order", "standby_dropped"),
 ];
 
 /// Packs the metrics of a running server.

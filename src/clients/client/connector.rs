@@ -10,6 +10,7 @@ use ordain_wire::data::cursor::CursorId;
 
 use crate::cluster::Cluster;
 use crate::names::{self, Host, Names};
+use crate::superseded::Superseded;
 use crate::tx_host::error::OpenError;
 use crate::warnings::Warnings;
 
@@ -17,6 +18,9 @@ use crate::warnings::Warnings;
 ///
 /// While a server is silent, they try all addresses of its name, and look the names up again every 2 s. Lookups run on
 /// short-lived threads, so no call waits for the name service. Such a thread may outlive its object.
+///
+/// Once one of them has seen the successor of a restore, all in this process that list the same servers ignore the
+/// servers from before the restore.
 ///
 /// ```no_run
 /// use ordain::{Bookmark, Connector, Identity, NodeId, Options, Registry, Span};
@@ -46,6 +50,7 @@ pub struct Connector {
     pub(super) reads_long_data: bool,
     /// The cursor that subscriptions stay behind.
     pub(super) standby: Option<CursorId>,
+    pub(super) superseded: Superseded,
 }
 
 /// Why a list of servers, or a standby's name, cannot be used. The text says what to do.
@@ -116,7 +121,8 @@ impl Connector {
             return Err(ConnectorError::Unresolved(format!("{}; {fix}", missing.join(", "))));
         }
         let addresses = first_addresses(&hosts).map_err(ConnectorError::Invalid)?;
-        Ok(Self { has_threads, missing, ..Self::of_hosts(Cluster::new(addresses, identity), hosts) })
+        let superseded = Superseded::of_process(&hosts);
+        Ok(Self { has_threads, missing, superseded, ..Self::of_hosts(Cluster::new(addresses, identity), hosts) })
     }
 
     #[doc(hidden)]
@@ -134,6 +140,7 @@ impl Connector {
             reads_answer_runs: true,
             reads_long_data: true,
             standby: None,
+            superseded: Superseded::default(),
         }
     }
 

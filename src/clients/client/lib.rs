@@ -10,6 +10,7 @@
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
 // | `connector`, `names` | what all of these are opened from; has them follow host names |
+// | `superseded` | the instances whose successor this process has seen |
 // | `warnings`, `refused_sends` | what no call can return; sends that this host refuses |
 // | `io_thread` | the thread behind the async types |
 // | `error_codes` | the codes that errors have in other languages, and over HTTP |
@@ -29,6 +30,7 @@ mod refused_sends;
 mod service;
 pub mod stop;
 pub mod subscription;
+mod superseded;
 pub mod tx_host;
 mod warnings;
 

@@ -4,6 +4,8 @@
 //! those that are overdue. That costs a request nothing but a look at the clock.
 //! **Why connections are evicted.** Anybody who reaches the port can open connections and stay silent. At the limit,
 //! such a connection makes way for a new one, so that it cannot lock out the callers that have work.
+//! **Why an answer may begin early.** A caller that has closed only its sending side still waits for its answer, but
+//! looks like one that has gone. Only bytes tell them apart, since the host of one that has gone resets the connection.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -38,6 +40,8 @@ use crate::wait;
 const EVICT_AFTER: Span = Span::secs(1);
 /// How long a request is handled before the sweep checks that its caller is still there.
 const CHECK_CALLER_AFTER: Span = Span::secs(1);
+/// Every answer begins with these bytes, so they can be sent before it is known.
+const ANSWER_START: &[u8] = b"HTTP/1.";
 /// How long a gateway that is stopping keeps a connection open after its last answer. A busy caller's next request is
 /// then answered with `Connection: close`, instead of being cut off.
 const DRAIN_GRACE: Span = Span::secs(1);
@@ -84,6 +88,10 @@ pub(crate) struct Connection {
     since: Cell<LocalTime>,
     /// The slots of the answers that are still in memory.
     unsent: RefCell<Vec<Slot>>,
+    /// hyper has written all that it had, so the next bytes are those of a new answer.
+    is_flushed: Cell<bool>,
+    /// How many bytes of [`ANSWER_START`] have been sent, which hyper has yet to write.
+    sent_early: Cell<usize>,
 }
 
 impl Connection {
@@ -96,6 +104,8 @@ impl Connection {
             phase: Cell::new(Phase::New),
             since: Cell::new(clock::monotonic()),
             unsent: RefCell::default(),
+            is_flushed: Cell::new(true),
+            sent_early: Cell::new(0),
         }
     }
 
@@ -109,15 +119,30 @@ impl Connection {
         now.since(self.since.get())
     }
 
-    /// Whether the caller has gone while its request is handled. hyper notices that only if no bytes follow the
-    /// request.
-    fn is_abandoned(&self, now: LocalTime) -> bool {
+    /// Whether the caller has gone while its request is handled. If that is not clear yet, it begins the answer.
+    fn check_abandoned(&self, now: LocalTime) -> bool {
         if self.phase.get() != Phase::Handling || self.lasted(now) < CHECK_CALLER_AFTER {
             return false;
         }
         let stream = self.stream.borrow();
-        let hung_up = PollFd::new(stream.as_fd(), PollFlags::from_bits_retain(POLLRDHUP));
-        poll(&mut [hung_up], PollTimeout::ZERO) == Ok(1)
+        // Even without any events, `poll` reports a connection that was reset.
+        let has = |events| poll(&mut [PollFd::new(stream.as_fd(), events)], PollTimeout::ZERO) == Ok(1);
+        if !has(PollFlags::from_bits_retain(POLLRDHUP)) {
+            return false;
+        }
+        if self.sent_early.get() == 0 && self.is_flushed.get() {
+            // If nothing can be sent now, the next sweep tries again.
+            self.sent_early.set(stream.try_write(ANSWER_START).unwrap_or(0));
+        }
+        has(PollFlags::empty())
+    }
+
+    /// Notes that hyper wants to write `len` bytes. Returns how many of them were sent early.
+    fn begin_write(&self, len: usize) -> usize {
+        self.is_flushed.set(false);
+        let skipped = self.sent_early.get().min(len);
+        self.sent_early.update(|early| early - skipped);
+        skipped
     }
 
     /// Notes that the whole request has arrived.
@@ -137,6 +162,7 @@ impl Connection {
     }
 
     fn on_flushed(&self) {
+        self.is_flushed.set(true);
         if self.phase.get() == Phase::Responding {
             self.unsent.borrow_mut().clear();
             self.enter(Phase::Idle);
@@ -250,7 +276,7 @@ impl Connections {
 
     pub(crate) fn close_overdue(&self, now: LocalTime) {
         self.open.borrow_mut().retain(|_, (connection, task)| {
-            if connection.is_abandoned(now) {
+            if connection.check_abandoned(now) {
                 task.abort();
                 return false;
             }
@@ -296,11 +322,12 @@ where
         async move {
             let reply = answering.await;
             connection.enter(Phase::Responding);
+            connection.is_flushed.set(false);
             Ok::<_, Infallible>(reply)
         }
     });
     let mut http = http1::Builder::new();
-    http.max_buf_size(HEAD_MAX).max_header_size(HEAD_MAX).header_read_timeout(None);
+    http.max_buf_size(HEAD_MAX).max_header_size(HEAD_MAX).header_read_timeout(None).half_close(true);
     // A failed connection affects only its own caller, and hyper has answered a malformed request.
     drop(http.serve_connection(TokioIo::new(stream), service).await);
 }
@@ -318,7 +345,7 @@ impl AsyncRead for Watched {
 
 impl AsyncWrite for Watched {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0.stream.borrow_mut()).poll_write(context, bytes)
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -326,6 +353,10 @@ impl AsyncWrite for Watched {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let skipped = self.0.begin_write(slices.iter().map(|slice| slice.len()).sum());
+        if skipped > 0 {
+            return Poll::Ready(Ok(skipped));
+        }
         Pin::new(&mut *self.0.stream.borrow_mut()).poll_write_vectored(context, slices)
     }
 

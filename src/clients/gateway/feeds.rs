@@ -4,9 +4,8 @@
 //! bookmark in a request says where reading begins, or else the cursor does.
 //!
 //! **Why a subscription acknowledges.** Its messages name the reader's last transaction, so the servers ignore the
-//! acknowledgement after a rollback. The confirmation may take 200 ms, so a read leaves it to the cursor's next read
-//! to report a refusal. Only a read that finds no subscription of its cursor waits, since the next may find none
-//! either.
+//! acknowledgement after a rollback. A read waits until a server has accepted or refused its acknowledgement, which
+//! takes a round trip. It does not wait until that is in force, which may take 200 ms.
 //! **Invariants.** A subscription is either idle here, or used by one read. Closing one never blocks.
 
 use std::cell::{Cell, RefCell};
@@ -24,10 +23,8 @@ use crate::request::Read;
 use crate::wait;
 
 const NO_WAIT: Span = Span::new(0);
-/// A wait that is over at once. Unlike [`NO_WAIT`], it makes `wait_acked` report a refusal.
-const SHORTEST_WAIT: Span = Span::new(1);
-/// How long a read waits for the servers to confirm or refuse an acknowledgement.
-const CONFIRMATION_MAX: Span = Span::secs(1);
+/// How long an acknowledgement waits for its subscription to find a server.
+const UNSERVED_ACK_WAIT: Span = Span::secs(1);
 /// How often a waiting read checks whether the gateway is stopping.
 const CHECK_EVERY: Span = Span::millis(250);
 
@@ -94,16 +91,6 @@ impl Drop for Feed {
     }
 }
 
-impl Feed {
-    /// The servers' refusal of its acknowledgements, if they have refused. Any other error concerns a position that the
-    /// reader has left.
-    fn into_refusal(mut self) -> Option<SubscriptionError> {
-        let error = self.subscription.next_batch(1, NO_WAIT).err()?;
-        let is_missing = matches!(error, SubscriptionError::NoCursor(_) | SubscriptionError::CursorNameNeeded(_));
-        (is_missing || matches!(error, SubscriptionError::MayNotAct)).then_some(error)
-    }
-}
-
 /// Counts a read while it uses a subscription, also if its caller goes away.
 struct InUse<'a>(&'a Cell<usize>);
 
@@ -166,19 +153,18 @@ impl Feeds {
         let Some(index) = self.idle.borrow().iter().rposition(is_pending) else { return Ok(()) };
         let mut feed = self.idle.borrow_mut().remove(index);
         let _in_use = InUse::begin(&self.in_use);
-        wait_acked(&mut feed.subscription, clock::monotonic().plus(CONFIRMATION_MAX)).await?;
+        self.await_ack(&mut feed.subscription, Subscription::is_acked, clock::monotonic()).await?;
         self.idle.borrow_mut().push(feed);
         Ok(())
     }
 
     async fn serve(&self, read: &Read) -> Result<Batch, Problem> {
         let began = clock::monotonic();
-        let is_cursor_known = self.idle.borrow().iter().any(|feed| feed.standing.fit(read) != Fit::Unrelated);
         let mut feed = self.feed_for(read)?;
         let _in_use = InUse::begin(&self.in_use);
-        if !is_cursor_known && let Some(ack) = read.usable_ack() {
-            feed.subscription.acknowledge(ack).map_err(Error::from)?;
-            wait_acked(&mut feed.subscription, began.plus(CONFIRMATION_MAX)).await.map_err(Error::from)?;
+        if let Some(ack) = read.usable_ack() {
+            feed.subscription.acknowledge_at_once(ack).map_err(Error::from)?;
+            self.await_ack(&mut feed.subscription, Subscription::is_ack_accepted, began).await.map_err(Error::from)?;
         }
         let answer = match self.wait(&mut feed.subscription, read, began).await.map_err(Error::from)? {
             Waited::Batch(batch) => Ok(batch),
@@ -222,11 +208,7 @@ impl Feeds {
         if let Some(feed) = self.take_idle(read, Fit::Continues) {
             return Ok(feed);
         }
-        // A refusal arrives after the read that it concerns has been answered. If it were dropped with its
-        // subscription, a busy reader behind a load balancer would never learn that its cursor is gone.
-        if let Some(refusal) = self.take_idle(read, Fit::Outdated).and_then(Feed::into_refusal) {
-            return Err(refusal.into());
-        }
+        drop(self.take_idle(read, Fit::Outdated));
         if self.open() == SUBSCRIPTIONS_MAX {
             // No more reads are admitted than there may be subscriptions, so one is idle.
             self.idle.borrow_mut().remove(0);
@@ -245,6 +227,28 @@ impl Feeds {
         Some(idle.remove(index))
     }
 
+    /// Waits until `is_done`, and fails if the servers refuse the last acknowledgement meanwhile. Any other trouble is
+    /// left for the read to find. Servers without a quorum do not reply, but may still serve it.
+    async fn await_ack(
+        &self,
+        subscription: &mut Subscription,
+        is_done: fn(&Subscription) -> bool,
+        began: LocalTime,
+    ) -> Result<(), SubscriptionError> {
+        loop {
+            subscription.wait_acked(NO_WAIT)?;
+            subscription.check_ack()?;
+            let now = clock::monotonic();
+            // A subscription without a server sends no acknowledgement, and may have an error of its own by now.
+            let wait = if subscription.server().is_some() { self.timeout } else { self.timeout.min(UNSERVED_ACK_WAIT) };
+            let deadline = began.plus(wait);
+            if is_done(subscription) || subscription.has_ended() || self.is_stopping.get() || now >= deadline {
+                return Ok(());
+            }
+            wait::readable(subscription.as_fd(), subscription.due().min(deadline).min(now.plus(CHECK_EVERY))).await?;
+        }
+    }
+
     async fn wait(
         &self,
         subscription: &mut Subscription,
@@ -255,14 +259,8 @@ impl Feeds {
         // An empty answer must mean that there is nothing to read. So even a read that does not want to wait gives the
         // servers time to say so.
         let deadline = wait_ends.max(began.plus(self.timeout));
-        let mut ack = read.usable_ack();
         loop {
             let batch = subscription.next_batch(read.limit, NO_WAIT)?;
-            // This comes second, because sending an acknowledgement makes the subscription forget that the previous one
-            // was refused.
-            if let Some(ack) = ack.take() {
-                subscription.acknowledge(ack)?;
-            }
             let now = clock::monotonic();
             let has_waited_enough = now >= wait_ends || self.is_stopping.get();
             if !batch.is_empty() || (has_waited_enough && subscription.is_at_end()) {
@@ -294,14 +292,6 @@ impl Feeds {
     pub(crate) fn close_all(&self) {
         self.idle.borrow_mut().clear();
     }
-}
-
-/// Fails if the servers refuse the last acknowledgement by `deadline`. Any other trouble is left for the read to find.
-async fn wait_acked(subscription: &mut Subscription, deadline: LocalTime) -> Result<(), SubscriptionError> {
-    while !subscription.wait_acked(SHORTEST_WAIT)? && !subscription.has_ended() && clock::monotonic() < deadline {
-        wait::readable(subscription.as_fd(), subscription.due().min(deadline)).await?;
-    }
-    Ok(())
 }
 
 fn why_unserved(subscription: &Subscription) -> Problem {

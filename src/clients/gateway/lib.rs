@@ -147,6 +147,7 @@ impl Gateway {
             fresh_reader: settings.connector.fresh_reader(),
             // One reader's requests may go to any number of gateways, each with a subscription of its own.
             feeds: Feeds::new(settings.connector.sharing_cursors(), settings.timeout),
+            long_answers: tokio::sync::Mutex::default(),
             connections: Rc::clone(&connections),
             metrics: Metrics::default(),
         });

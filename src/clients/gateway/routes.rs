@@ -34,6 +34,8 @@ const READY_WAIT: Span = Span::millis(800);
 /// How much of a body that is too long is read and discarded. Many clients look for an answer only once they have sent
 /// it all, and would otherwise see a broken connection, which tells them to repeat the request.
 const DISCARD_MAX: usize = 16 << 20;
+/// A batch of up to so many bytes is encoded at once, and a longer one waits for its turn.
+const SHORT_BATCH_MAX: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
@@ -89,6 +91,8 @@ pub(crate) struct Routes {
     pub(crate) slots: Slots,
     pub(crate) sender: Rc<Sender>,
     pub(crate) feeds: Feeds,
+    /// The queue of the reads that have a long answer to encode.
+    pub(crate) long_answers: tokio::sync::Mutex<()>,
     pub(crate) fresh_reader: FreshReader,
     pub(crate) connections: Rc<Connections>,
     pub(crate) metrics: Metrics,
@@ -196,6 +200,12 @@ impl Routes {
         let slot = self.slots.take(Share::Reads)?;
         let batch = self.feeds.read(read).await?;
         connection.hold_until_sent(slot);
+        if batch.encoded().len() > SHORT_BATCH_MAX {
+            // The event loop looks at its sockets only now and then while tasks are ready. With this, it does so before
+            // each long answer, so other requests wait for one of those, and not for those of all busy readers.
+            let _turn = self.long_answers.lock().await;
+            tokio::task::yield_now().await;
+        }
         Ok(reply::batch(&batch))
     }
 

@@ -18,7 +18,7 @@ use ordain_client::error_codes::{Code, Error};
 use ordain_client::{Ask, Client, Handle, OrderError, Place, RetryToken, SendError, Sent, SubmitError};
 use ordain_os::clock;
 use ordain_types::{Instance, LocalTime, Span, majority_of};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use crate::admission::Slot;
 use crate::recovery::{Failure, Recovery, may_follow, recover};
@@ -29,8 +29,8 @@ use crate::wait::{self, Alarm};
 const AT_ONCE: LocalTime = LocalTime::new(0);
 /// How recently a server must have answered to count towards readiness.
 const HEARD_WITHIN: Span = Span::secs(2);
-/// How soon the servers are asked again if too few have answered. The client itself is content with one reply.
-const ASK_AGAIN_AFTER: Span = Span::millis(150);
+/// How soon the servers are counted again if too few have answered. The client itself is content with one reply.
+const COUNT_AGAIN_AFTER: Span = Span::millis(20);
 
 /// A transaction that has ended well.
 #[derive(Debug)]
@@ -49,12 +49,17 @@ struct Job {
     _slot: Slot,
 }
 
+/// A request for a retry token that waits for the servers.
+#[derive(Debug)]
+struct TokenRequest {
+    deadline: LocalTime,
+    reply: oneshot::Sender<Result<RetryToken, OrderError>>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Sender {
     state: RefCell<State>,
     timeout: Span,
-    /// Wakes those who wait for the servers' replies, after each turn.
-    turned: Notify,
 }
 
 #[derive(Debug)]
@@ -66,6 +71,9 @@ struct State {
     waiting: BTreeMap<u64, Job>,
     submitted: BTreeMap<u64, (Handle, Job)>,
     arrivals: u64,
+    /// The driver answers these itself. A token is recent for only 100 ms, and a busy event loop may take longer to get
+    /// round to the request's own task. Each belongs to an open connection.
+    token_requests: Vec<TokenRequest>,
     driver: Option<Waker>,
     /// When the driver takes its next turn; `None` until the client is first needed.
     next_turn: Option<LocalTime>,
@@ -82,10 +90,11 @@ impl Sender {
             waiting: BTreeMap::new(),
             submitted: BTreeMap::new(),
             arrivals: 0,
+            token_requests: Vec::new(),
             driver: None,
             next_turn: None,
         };
-        Self { state: RefCell::new(state), timeout, turned: Notify::new() }
+        Self { state: RefCell::new(state), timeout }
     }
 
     /// Orders a transaction, and waits for what it asks for.
@@ -93,40 +102,39 @@ impl Sender {
         let (reply, ended) = oneshot::channel();
         let deadline = clock::monotonic().plus(self.timeout);
         self.state.borrow_mut().add(Job { transaction, deadline, was_repeated: false, reply, _slot: slot });
-        ended.await.unwrap_or_else(|_| Err(Error::new(Code::Internal, "the gateway unexpectedly dropped the request")))
+        ended.await.unwrap_or_else(|_| Err(dropped()))
     }
 
     /// Gets a token. Unless a server has just answered, that takes a round trip.
     pub(crate) async fn retry_token(&self) -> Result<RetryToken, Error> {
-        let deadline = clock::monotonic().plus(self.timeout);
-        self.wait_for(deadline, |state| Ok(state.retry_token(deadline)?)).await
+        self.token_by(clock::monotonic().plus(self.timeout)).await
+    }
+
+    async fn token_by(&self, deadline: LocalTime) -> Result<RetryToken, Error> {
+        let (reply, given) = oneshot::channel();
+        self.state.borrow_mut().token_requests.push(TokenRequest { deadline, reply });
+        self.wake();
+        Ok(given.await.map_err(|_| dropped())??)
     }
 
     /// Succeeds once the client can order, and has just heard from a majority of the servers.
     pub(crate) async fn check_ready(&self, timeout: Span) -> Result<(), Error> {
         let deadline = clock::monotonic().plus(timeout);
-        self.wait_for(deadline, |state| state.check_ready(deadline)).await
-    }
-
-    /// Repeats `attempt` after each turn, until it has a result. From `deadline` on, it must have one.
-    async fn wait_for<T>(
-        &self,
-        deadline: LocalTime,
-        attempt: impl Fn(&mut State) -> Result<Option<T>, Error>,
-    ) -> Result<T, Error> {
         loop {
-            let result = attempt(&mut self.state.borrow_mut())?;
-            if let Some(result) = result {
-                return Ok(result);
+            // To get a token, an idle client asks all servers. One without a quorum gives a token too, so they are
+            // counted.
+            self.token_by(deadline).await?;
+            let heard = self.state.borrow().check_majority();
+            if heard.is_ok() || clock::monotonic() >= deadline {
+                return heard;
             }
-            let next_attempt = deadline.min(clock::monotonic().plus(ASK_AGAIN_AFTER));
-            let _elapsed = tokio::time::timeout(wait::until(next_attempt), self.turned.notified()).await;
+            tokio::time::sleep(wait::until(deadline.min(clock::monotonic().plus(COUNT_AGAIN_AFTER)))).await;
         }
     }
 
     /// Has the driver take a turn. Its first one opens a session.
     pub(crate) fn wake(&self) {
-        self.state.borrow_mut().wake_by(AT_ONCE);
+        self.state.borrow_mut().wake();
     }
 
     /// The driver. It ends only if the socket fails.
@@ -147,7 +155,6 @@ impl Sender {
             let due = state.turn()?;
             state.next_turn = Some(due);
             alarm.wake_by(due, context);
-            self.turned.notify_waiters();
             Poll::Pending
         })
         .await
@@ -158,12 +165,12 @@ impl State {
     fn add(&mut self, job: Job) {
         self.arrivals += 1;
         self.waiting.insert(self.arrivals, job);
-        self.wake_by(AT_ONCE);
+        self.wake();
     }
 
-    /// Wakes the driver if it would sleep beyond `due`.
-    fn wake_by(&mut self, due: LocalTime) {
-        if self.next_turn.is_some_and(|next_turn| next_turn <= due) {
+    /// Wakes the driver, unless that has been done since its last turn.
+    fn wake(&mut self) {
+        if self.next_turn == Some(AT_ONCE) {
             return;
         }
         self.next_turn = Some(AT_ONCE);
@@ -188,25 +195,29 @@ impl State {
             self.reset();
             token = self.client.token_by(deadline);
         }
-        self.wake_by(self.client.deadline());
         token
     }
 
-    /// `None` while the servers are asked.
-    fn check_ready(&mut self, deadline: LocalTime) -> Result<Option<()>, Error> {
-        // To get a token, an idle client asks all servers. One without a quorum gives a token too, so they are counted.
-        if self.retry_token(deadline)?.is_none() {
-            return Ok(None);
+    fn give_tokens(&mut self) {
+        for request in std::mem::take(&mut self.token_requests) {
+            if request.reply.is_closed() {
+                continue;
+            }
+            match self.retry_token(request.deadline).transpose() {
+                Some(result) => drop(request.reply.send(result)),
+                None => self.token_requests.push(request),
+            }
         }
+    }
+
+    /// Fails unless a majority of the servers has just been heard.
+    fn check_majority(&self) -> Result<(), Error> {
         let now = clock::monotonic();
         let last_heard = self.client.servers().filter_map(|server| server.heard);
         let heard = last_heard.filter(|heard| now.since(*heard) < HEARD_WITHIN).count();
         let servers = self.client.servers().len();
         if heard >= majority_of(servers) {
-            return Ok(Some(()));
-        }
-        if now < deadline {
-            return Ok(None);
+            return Ok(());
         }
         Err(Error::new(
             Code::Unavailable,
@@ -225,6 +236,7 @@ impl State {
         self.submit();
         let has_more = self.client.drive()?;
         self.log_instance();
+        self.give_tokens();
 
         // The client's own timeout does not count the time for which a job has waited here.
         let now = clock::monotonic();
@@ -244,7 +256,8 @@ impl State {
         }
         let first_waiting = self.waiting.values().next().map_or(LocalTime::NEVER, |job| job.deadline);
         let first_submitted = self.submitted.values().next().map_or(LocalTime::NEVER, |(_, job)| job.deadline);
-        Ok(self.client.deadline().min(first_waiting).min(first_submitted))
+        let first_token = self.token_requests.iter().map(|request| request.deadline).min().unwrap_or(LocalTime::NEVER);
+        Ok(self.client.deadline().min(first_waiting).min(first_submitted).min(first_token))
     }
 
     fn log_instance(&mut self) {
@@ -332,6 +345,10 @@ impl State {
         // A caller that has gone learns the result by repeating its request.
         drop(job.reply.send(result));
     }
+}
+
+fn dropped() -> Error {
+    Error::new(Code::Internal, "the gateway unexpectedly dropped the request")
 }
 
 fn ordered(sent: Sent) -> Result<Ordered, Error> {

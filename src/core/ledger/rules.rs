@@ -19,6 +19,8 @@
 //! | [`Rules::keeps_senders_apart`] | any principal that repeats a transaction gets its number |
 //! | [`Rules::marks_late_cursors`] | a cursor's row has no flag for a late start |
 //! | [`Rules::decides_calls`] | a message of a vote sequence is a transaction like any other |
+//! | [`Rules::shares_buffers`] | a registration gets only space that no backlog has, and the whole order counts as a participant |
+//! | [`Rules::stops_for_move`] | `ordain.moving` is a cursor like any other |
 //!
 //! Three more old rules need no switch, because each stored frame shows whether it was written under them:
 //!
@@ -91,6 +93,17 @@ impl Rules {
     /// Whether the ledger gives roles and decides calls (R-ROLES, R-DECIDE). A decision may be long.
     pub(crate) const fn decides_calls(self) -> bool {
         self.required.has(Features::LATEST) && self.has_long_data()
+    }
+
+    /// Whether buffers give space to registrations, so that the most participants can be registered (R-BUFFER).
+    pub(crate) const fn shares_buffers(self) -> bool {
+        self.required.has(Features::LATEST)
+    }
+
+    /// Whether the cursor `ordain.moving` ends the order (R-MOVE).
+    #[inline(always)]
+    pub(crate) const fn stops_for_move(self) -> bool {
+        self.required.has(Features::LATEST)
     }
 }
 

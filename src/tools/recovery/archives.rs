@@ -63,7 +63,7 @@ pub struct Archives<F = Box<dyn Files>> {
     copies: Copies<F>,
     /// In the order of [`Piece::source`].
     sources: Vec<Source>,
-    /// What cursors need, and only the ledger had before a replay.
+    /// What cursors or retries need, and only the ledger had before a replay.
     pub(crate) unarchived: Loose,
     /// The cursors of the standbys whose directories are among the sources.
     standby_cursors: Vec<CursorId>,
@@ -213,6 +213,10 @@ impl<F: Files> Archives<F> {
         }
     }
 
+    pub(crate) const fn has_standby(&self) -> bool {
+        !self.standby_cursors.is_empty()
+    }
+
     /// Forgets the files of some instances.
     pub(crate) fn leave_out(&mut self, instances: &[Instance]) {
         self.copies.files.retain(|file| !instances.contains(&file.name.instance));
@@ -225,6 +229,11 @@ impl<F: Files> Archives<F> {
 
     pub(crate) fn is_given(&self, piece: &Piece) -> bool {
         self.sources[piece.source].origin == Origin::Given
+    }
+
+    /// Whether a piece is within a backup or a successor's file.
+    pub(crate) fn is_enclosed(&self, piece: &Piece) -> bool {
+        self.sources[piece.source].enclosed.is_some()
     }
 
     /// The directory that has a file, unless the operator has given that file.

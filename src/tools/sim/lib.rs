@@ -74,6 +74,7 @@
 //! | I63 | a directory that has ended acknowledges nothing more, and reports the first site but not the successor; a drill changes nothing |
 //! | I64 | a successor does not have the follower's cursor |
 //! | I65 | a standby without a quota causes no refusal; once its cursor lies within a backlog with a quota, a failover loses no more than that |
+//! | I66 | once a planned move has finished, the first site orders nothing, and a lossless restore of the directory has everything |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its

@@ -227,6 +227,16 @@ impl Connection {
     }
 
     #[track_caller]
+    /// Closes the sending side, as `nc -N` does.
+    pub(super) fn half_close(&mut self) {
+        self.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
+    }
+
+    /// Waits for the first bytes of an answer, and leaves them to be read.
+    pub(super) fn wait_for_bytes(&mut self) {
+        assert!(!self.0.fill_buf().unwrap().is_empty());
+    }
+
     pub(super) fn ask(&mut self, request: &Request) -> Answer {
         self.write(&request.bytes());
         self.answer()

@@ -68,6 +68,21 @@ fn a_long_poll_ends_when_its_caller_leaves_even_if_bytes_follow_the_request() {
 }
 
 #[test]
+fn a_caller_that_closes_its_sending_side_gets_its_answer_even_after_a_long_wait() {
+    let cluster = start_cluster(&[]);
+    let gateway = Gateway::start(&cluster);
+    let send = Request::send("7", "hello", &gateway.token());
+    let mut reader = gateway.begin(&Request::read_after(""));
+    reader.half_close();
+    // These bytes are the gateway's check whether the reader has gone.
+    reader.wait_for_bytes();
+    let mut sender = gateway.begin(&send);
+    sender.half_close();
+    assert_eq!(sender.answer().order(), 1);
+    assert_eq!(reader.answer().batch().0, ["hello"]);
+}
+
+#[test]
 fn a_body_that_is_compressed_has_no_length_or_is_not_wanted_is_refused() {
     let cluster = start_cluster(&[]);
     let gateway = Gateway::start(&cluster);

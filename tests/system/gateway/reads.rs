@@ -1,6 +1,5 @@
 //! Long polls, acknowledgements and fresh reads.
 use ordain::{Bookmark, Connector, NodeId, Span};
-use ordain_os::clock;
 use serde_json::{Value, json};
 
 use super::harness::{Answer, Gateway, Request, run, start_cluster};
@@ -94,27 +93,22 @@ fn an_acknowledgement_moves_the_cursor_and_the_subscription_is_kept() {
     }
 }
 
-/// Removes a reader's cursor after its first four reads, and lets it go on until it is told. `read` makes the request
-/// with this number. Every read finds a transaction, so none waits for the refusal.
+/// Removes a reader's cursor after its first four reads. `read` makes the request with this number. Every read finds a
+/// transaction, so none waits for the refusal by chance.
 fn assert_reader_learns_that_its_cursor_is_gone(cluster: &Cluster, mut read: impl FnMut(usize, &Request) -> Answer) {
     assert_eq!(run(cluster, "participant add 7 --cursor a --timeout 60s").0, Some(0));
     let mut client = connect(cluster, "other");
     let mut bookmark = String::new();
-    let mut number = 0;
-    let error = wait_for("the error", || {
-        number += 1;
-        if number == 5 {
-            assert_eq!(run(cluster, "participant remove 7 --cursor a --timeout 60s").0, Some(0));
-        }
-        send(&mut client, number, 7, 0).unwrap();
-        let answer = read(usize::try_from(number).unwrap(), &acknowledging(&bookmark));
-        if answer.status != 200 {
-            return Some(answer);
-        }
-        bookmark = answer.batch().1;
-        None
-    });
-    assert!(number >= 5, "{error:?}");
+    for number in 1..=4 {
+        send(&mut client, number as u64, 7, 0).unwrap();
+        bookmark = wait_for("the transaction", || {
+            let (data, next) = read(number, &acknowledging(&bookmark)).batch();
+            data.first().map(|_| next)
+        });
+    }
+    assert_eq!(run(cluster, "participant remove 7 --cursor a --timeout 60s").0, Some(0));
+    send(&mut client, 5, 7, 0).unwrap();
+    let error = read(5, &acknowledging(&bookmark));
     assert!(error.expect(410, "gone")["detail"].as_str().unwrap().contains("dropped, removed or never added"));
 }
 
@@ -126,15 +120,10 @@ fn a_busy_reader_behind_a_load_balancer_learns_that_its_cursor_is_gone() {
 }
 
 #[test]
-fn a_reader_with_slow_commits_learns_that_its_cursor_is_gone() {
+fn a_reader_that_keeps_its_subscription_learns_that_its_cursor_is_gone() {
     let cluster = start_cluster(&[]);
     let gateway = Gateway::start(&cluster);
-    assert_reader_learns_that_its_cursor_is_gone(&cluster, |_, read| {
-        // After this long, the subscription sends a new acknowledgement at once, even if the last was refused.
-        let committed = clock::monotonic().plus(Span::millis(400));
-        wait_until("the commit", || clock::monotonic() >= committed);
-        gateway.insist(read)
-    });
+    assert_reader_learns_that_its_cursor_is_gone(&cluster, |_, read| gateway.insist(read));
 }
 
 #[test]

@@ -219,7 +219,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     site.send(1..=5);
     follower.wait_acked(&site.cluster, 5);
     assert!(cursor(&site.cluster).unwrap().drop_after.is_some());
-    site.expect(FOLLOW, 1, "in use by another follower");
+    site.expect(FOLLOW, 69, "in use by another follower");
     site.expect("ordain backup second --follow site-b --timeout 60s", 1, "did not add");
     assert!(contents(&site.path("second")).is_empty());
     follower.stop();
@@ -232,7 +232,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     site.expect("ordain backup standby --follow site-c", 2, "use --follow site-b");
     site.expect(&format!("{FOLLOW} --size 100KiB"), 2, "1 MiB or more");
     let wrong_key = "--follow site-b --timeout 200ms --set key=drill.key";
-    site.expect(&format!("ordain backup standby {wrong_key}"), 2, "written with a different cluster key");
+    site.expect(&format!("ordain backup standby {wrong_key}"), 69, "written with a different cluster key");
     site.expect(&format!("ordain backup second {wrong_key}"), 69, "the key does not match");
     site.expect("ordain backup second --follow site-c --timeout 60s --quota 1GiB", 2, "ledger.backlog");
     site.expect("mkdir plain && ordain backup plain --timeout 60s", 0, "");
@@ -261,7 +261,7 @@ fn a_follower_stays_within_its_size_or_says_that_it_is_too_small() {
     assert!(bytes <= 4 << 20, "{bytes} bytes");
     assert_eq!(drill(&site, "standby"), 4_000);
 
-    site.expect("ordain backup small --follow site-c --size 1MiB --timeout 60s", 2, "--size 1 MiB is too small");
+    site.expect("ordain backup small --follow site-c --size 1MiB --timeout 60s", 69, "--size 1 MiB is too small");
     assert_eq!(contents(&site.path("small")).len(), 1, "only the marker is left");
 }
 
@@ -278,9 +278,13 @@ fn a_dead_follower_is_dropped_and_comes_back_with_a_new_backup() {
         send(&mut client, tx, 1, 1_000).unwrap();
     }
     assert_eq!(cursor(&site.cluster), None);
+    let check = || site.cluster.run("status --check");
+    wait_for("the check to fail", || Some(check()).filter(|check| check.out.contains("site-b fell so far behind")))
+        .expect(1, "its cursor was dropped");
     let mut follower = ready(&site.cluster, "");
     follower.wait_log("had a gap after the last backup");
     follower.wait_acked(&site.cluster, 1_200);
+    wait_until("the check to pass", || check().is_success());
     follower.stop();
     assert_eq!(drill(&site, "standby"), 1_200);
 }

@@ -71,7 +71,7 @@ fn acknowledged(first: &Site) -> u64 {
 }
 
 /// The successor's transactions through this order number, each with whether it is a call of the service.
-fn read_order(connector: &Connector, through: u64) -> BTreeMap<u64, (TxId, bool)> {
+pub(super) fn read_order(connector: &Connector, through: u64) -> BTreeMap<u64, (TxId, bool)> {
     let mut feed = connector.subscribe(None, Bookmark::START).unwrap();
     let mut order = BTreeMap::new();
     while feed.position().seq.get() < through {

@@ -3,5 +3,6 @@
 //! These tests are apart from `recovery`, all of whose long tests run on each push.
 
 mod failovers;
+mod moves;
 mod page;
 mod sites;

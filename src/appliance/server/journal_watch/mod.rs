@@ -173,11 +173,21 @@ impl JournalWatch {
     }
 
     /// After the last turn: leaves the state on disk. `named` is what the instance file says now.
-    pub(crate) fn finish(mut self, named: Instance, stats: &mut StatsFile) -> OnDisk {
+    pub(crate) fn finish(mut self, named: Instance, stats: &mut StatsFile) -> Finished {
         self.check_failure(stats);
-        let Ok(last) = self.last_state.try_recv() else { return OnDisk::NoState };
-        self.keeper.finish(last, named, stats)
+        let Ok(last) = self.last_state.try_recv() else {
+            return Finished { on_disk: OnDisk::NoState, is_moving: false };
+        };
+        let is_moving = last.replica.ledger().is_moving();
+        Finished { on_disk: self.keeper.finish(last, named, stats), is_moving }
     }
+}
+
+/// The state in which a server has stopped.
+pub(crate) struct Finished {
+    pub(crate) on_disk: OnDisk,
+    /// The order has ended for a move to another site.
+    pub(crate) is_moving: bool,
 }
 
 /// Estimates the size of the saved state generously: as if all tables were as full as the fullest, and every

@@ -418,7 +418,10 @@ impl WaitingReads {
             || !cursor.is_named() && ledger.backlog(cursor).is_none() && ledger.slowest(participant).is_some();
         let needs_name = shows_one_cursor && has_only_named_cursors();
         let default_quota = if needs_name { QUOTA_NAME_REQUIRED } else { ledger.default_quota(limits) };
-        let free_quota = wide(limits.backlog).saturating_sub(ledger.quotas());
+        // Counting what other backlogs can spare takes a pass over all, and only this refusal needs the exact figure.
+        let is_out_of_space = declined == Some(Declined::NoMemory);
+        let spare = if is_out_of_space { ledger.spare_quota_for(participant, limits) } else { 0 };
+        let free_quota = (wide(limits.backlog) + spare).saturating_sub(ledger.quotas());
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
         out.reply(waiter, replica.instance(), NO_GRANT, |body| {
             let fits = if is_list {

@@ -251,6 +251,7 @@ impl Published {
             }
         }
         backlogs::publish(ledger.backlogs(), |report| ledger.overruler_of(report), clock.max(ledger.time()), metrics);
+        backlogs::publish_dropped_standby(ledger.missing_cursors_of_order(), metrics);
     }
 
     #[inline(never)]

@@ -8,14 +8,16 @@
 //! | `lineage` | that the server has voted; which journal is its own, how long that was, and where it lay |
 //! | `aside-TIME` | what a start or a command has moved out of the way |
 //! | `successor-ID` | an install that was interrupted |
+//! | `retired`, `moved` | that the server must not start again |
 //!
 //! **Why.** A missing file is not missing state, and a present one is not whole state. Journals are judged with the
-//! start's own rules ([`Known`]). **Invariants**: nothing is changed, and neither a key nor a name is needed.
+//! start's own rules ([`Known`]). **Invariants**: reading changes nothing, and needs neither a key nor a name.
 //! **Not here**: whether the state directory is the server's at all (`first_start`).
 #![expect(clippy::missing_errors_doc, reason = "an internal module")]
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use ordain_disk::ReadRetries;
@@ -66,21 +68,42 @@ pub fn retired_path(state_dir: &Path) -> PathBuf {
     state_dir.join("retired")
 }
 
-/// Keeps a retired server from starting. Without its state it looks like a server with a new disk, so the successor
-/// would admit it as soon as the rightful one is down, and then keep that one out.
+/// The empty file that marks a server which was stopped so that its cluster can move to another site (R-MOVE).
+#[must_use]
+pub fn moved_path(state_dir: &Path) -> PathBuf {
+    state_dir.join("moved")
+}
+
+/// Creates an empty file in a state directory, and makes it survive a power cut.
+pub fn leave_mark(path: &Path) -> io::Result<()> {
+    File::options().append(true).create(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+    File::open(ordain_os::durable::parent(path))?.sync_all()
+}
+
+/// Keeps a server from starting that has been retired, or whose cluster has moved.
+///
+/// Without its state, a retired server looks like one with a new disk. So the successor would admit it as soon as the
+/// rightful one is down, and then keep that one out. A cluster that has moved orders nothing, but would hold up the
+/// clients that find it before its successor.
 pub(super) fn check_is_not_retired(state_dir: &Path) -> Result<(), StartError> {
-    let path = retired_path(state_dir);
-    let (text, is_transient) = match ReadRetries::default().read(|| path.try_exists()) {
-        Ok(false) => return Ok(()),
-        Ok(true) => {
-            let text = "this server was retired after a restore, and another host now has its id. Disable its systemd \
-                        unit. To use this host again, give it the new configuration, and run `ordain \
-                        install-successor`";
-            (text.to_owned(), false)
-        }
-        Err(cause) => (format!("{cause}; check the disk and the kernel's log"), true),
-    };
-    Err(StartError::Journal { text: format!("{}: {text}", path.display()), is_transient, is_denied: false })
+    const RETIRED: &str = "this server was retired after a restore, and another host now has its id. Disable its \
+        systemd unit. To use this host again, give it the new configuration, and run `ordain install-successor`";
+    const MOVED: &str = "this server was stopped because its cluster has moved to a standby. Disable its systemd unit, \
+        and retire the host with `ordain install-successor --retire`. To call the move off instead, make sure that \
+        nobody has restored the standby, and delete this file";
+    for (path, why) in [(retired_path(state_dir), RETIRED), (moved_path(state_dir), MOVED)] {
+        let (text, is_transient) = match ReadRetries::default().read(|| path.try_exists()) {
+            Ok(false) => continue,
+            Ok(true) => (why.to_owned(), false),
+            Err(cause) => (format!("{cause}; check the disk and the kernel's log"), true),
+        };
+        return Err(StartError::Journal {
+            text: format!("{}: {text}", path.display()),
+            is_transient,
+            is_denied: false,
+        });
+    }
+    Ok(())
 }
 
 /// Where a journal lies.

@@ -19,6 +19,7 @@ pub mod prometheus;
 mod refused_sends;
 mod restore_files;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -35,6 +36,7 @@ use self::probes::Probes;
 use self::refused_sends::{Receivers, RefusedSends};
 use self::restore_files::FileRestorer;
 pub use crate::host::sighup;
+use crate::journal_watch::Finished;
 use crate::journal_watch::save::OnDisk;
 pub use crate::limits::DRAIN_MAX;
 use crate::order::ENDS_ORDER;
@@ -43,6 +45,7 @@ use crate::reporting::intervals::Clocks;
 use crate::reporting::stats_file::StatsFile;
 use crate::reporting::systemd::Manager;
 use crate::startup::Assembly;
+use crate::startup::holding::{leave_mark, moved_path};
 
 /// Every stopping server is needed until its peers have answered. Only a longer stay is logged.
 const STAY_USUAL: Span = Span::millis(300);
@@ -210,10 +213,17 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     }
     let left = metrics.order.under_way.get();
     let needed = Needed::of_gauge(metrics.order.needed.get());
-    let on_disk = server.journal.finish(server.memory.read().unwrap_or_default().instance, &mut stats_file);
+    let Finished { on_disk, is_moving } =
+        server.journal.finish(server.memory.read().unwrap_or_default().instance, &mut stats_file);
+    // A server that restarts by itself during a move must come back, since the standby may still need it.
+    let has_moved = is_moving && server.stop.is_with_all();
+    if has_moved {
+        mark_as_moved(server.memory.dir());
+    }
     let is_saved = on_disk == OnDisk::State;
     stats_file.block().state_saved.set(is_saved.into());
     match (needed, is_saved) {
+        _ if has_moved => {}
         (Needed::No, _) => {}
         (Needed::AllStop, true) => info!("{ORDER_PAUSES}"),
         (Needed::AllStop, false) => warn!("{ALL_STOP_UNSAVED}"),
@@ -235,6 +245,19 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     }
     stats_file.ended(Ended::Drained);
     End::Drained
+}
+
+/// R-MOVE: keeps this server from starting again.
+fn mark_as_moved(state_dir: &Path) {
+    let path = moved_path(state_dir);
+    match leave_mark(&path) {
+        Ok(()) => info!("the cluster is moving to its standby, so this server will not start again"),
+        Err(cause) => warn!(
+            "cannot create {}: {cause}. This server can therefore start again, although it will order nothing. Disable \
+             its systemd unit",
+            path.display()
+        ),
+    }
 }
 
 /// Serves metrics for Prometheus, if enabled. The server keeps ordering if the port is not available.

@@ -65,6 +65,7 @@ pub const SHARES: usize = 8;
 pub const NAME_WORDS: usize = 4;
 const EIGHT: [&str; 8] = ["1", "2", "3", "4", "5", "6", "7", "8"];
 const BUSIEST: [&str; SHARES] = EIGHT;
+const NAME: [&str; NAME_WORDS] = ["a", "b", "c", "d"];
 const NAMES: [&str; SHARES * NAME_WORDS] = [
     "1a", "1b", "1c", "1d", "2a", "2b", "2c", "2d", "3a", "3b", "3c", "3d", "4a", "4b", "4c", "4d", "5a", "5b", "5c",
     "5d", "6a", "6b", "6c", "6d", "7a", "7b", "7c", "7d", "8a", "8b", "8c", "8d",

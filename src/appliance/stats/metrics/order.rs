@@ -4,7 +4,8 @@ use ordain_counters::{CAUSES, Counters, REFUSALS, with_counters};
 #[cfg(doc)]
 use super::State;
 use super::{
-    ADDRESS, BACKLOGS, BLOCK_ALIGN, BUSIEST, Block, CHANGEABLE, DROPS, INGRESSES, Metric, NAMES, SERVERS, STANDSTILLS,
+    ADDRESS, BACKLOGS, BLOCK_ALIGN, BUSIEST, Block, CHANGEABLE, DROPS, INGRESSES, Metric, NAME, NAMES, SERVERS,
+    STANDSTILLS,
 };
 use crate::cells::{Cell, Counter, Gauge, Histogram};
 
@@ -365,6 +366,8 @@ with_counters! {
         standstill_listens: Gauge of STANDSTILLS, "";
         /// For each listed cursor that reports an overruled replica, the name of the peer that declined, in four words.
         backlog_overruled_by: Gauge of NAMES, "";
+        /// The name of a standby whose cursor was dropped, and has not been added again, in four words.
+        standby_dropped: Gauge of NAME, "";
         /// This server's journal: 0: off; 1: synced; 2: being rewritten; 3: its disk is stalled; 4: it has failed.
         journal_state: Gauge, "";
         /// Journal bytes that have not been synced yet.

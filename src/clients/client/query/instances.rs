@@ -85,6 +85,9 @@ impl Reader {
                 let is_lossless = messages.find_map(|(_, message)| match message {
                     ToClient::History(history) => {
                         let ancestry = history.ancestry();
+                        if reports.majority() == Some(instance) {
+                            self.link.superseded.add_all(&ancestry);
+                        }
                         let own = self.instance;
                         Some(ancestry.has(own) && ancestry.first_loss(own, OrderNo::default()).is_none())
                     }

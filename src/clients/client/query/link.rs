@@ -18,6 +18,7 @@ use ordain_wire::bulk::Extras;
 use ordain_wire::client::{Open, ToClientMessages, parse_to_client, put_session};
 use ordain_wire::data::reads_long;
 use ordain_wire::encryption::Encryption;
+use ordain_wire::history::Landmark;
 use ordain_wire::{BodyWriter, ClientEnvelope, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN};
 
 use crate::cluster::Cluster;
@@ -25,6 +26,7 @@ use crate::connector::Connector;
 use crate::names::Names;
 use crate::random::seed;
 use crate::refused_sends::RefusedSends;
+use crate::superseded::Superseded;
 
 /// The receive buffer that is asked for.
 const BUFFER: usize = 4 << 20;
@@ -48,6 +50,7 @@ pub(crate) struct Link {
     /// The extensions that each server has announced last.
     offered: [Extras; SERVERS_MAX],
     reads_long_data: bool,
+    pub(crate) superseded: Superseded,
 }
 
 /// The memory of a client that reads all that has arrived at once.
@@ -96,6 +99,7 @@ impl Link {
             instance,
             offered,
             reads_long_data: connector.reads_long_data,
+            superseded: connector.superseded.clone(),
         })
     }
 
@@ -133,11 +137,12 @@ impl Link {
         self.channel.encrypts()
     }
 
-    /// Sends an OPEN, which names no participant, and costs a server no memory.
+    /// Sends an OPEN, which names no participant, and costs a server no memory. A HISTORY comes with the reply.
     pub(crate) fn greet(&mut self, server: ServerId) {
         let name = self.cluster.name.clone();
-        let open = Open { nonce: self.session.nonce, name: &name };
-        drop(self.send(server, self.instance, 0, |body| open.put(body)));
+        let session = self.session;
+        let open = Open { nonce: session.nonce, name: &name };
+        drop(self.send(server, self.instance, 0, |body| Landmark::NONE.put_for(body, session).and(open.put(body))));
     }
 
     const fn envelope(&self, instance: Instance) -> ClientEnvelope {
@@ -253,8 +258,14 @@ impl Link {
             drop(self.send_to(from, Instance::NONE, 0, |body| challenge.proof().put(body)));
             return Heard::Challenge;
         }
-        // Another cluster may have taken this address, so its replies must not end the search for the server.
-        if self.instance == Instance::NONE || self.instance == envelope.instance {
+        // R-SUPERSEDED: such a server counts as silent, so the search goes on to the name's next address.
+        if self.superseded.has(envelope.instance) {
+            return Heard::Nothing;
+        }
+        // Another cluster may have taken this address, so its replies must not end the search for the server. But a
+        // reader that is still at a superseded instance must stay with whoever answers, to learn of the successor.
+        let is_looking_for_any = self.instance == Instance::NONE || self.superseded.has(self.instance);
+        if is_looking_for_any || self.instance == envelope.instance {
             self.names.on_reply(server);
         }
         let messages = parse_to_client(body, envelope.session);

@@ -11,6 +11,7 @@
 //! | [`pages`] | joins pages into records |
 //! | `read`, `with_data` | [`Reader::read`]: the same, with the transactions' data |
 //! | `by_time` | [`Reader::bookmark_before`]: where to start reading at a time |
+//! | `firsts` | the first record of each of many sequences |
 //! | `backup` | a snapshot of a server's whole ledger |
 //! | `link` | the socket, authentication and address validation |
 //! | `instances` | which instance to trust |
@@ -28,6 +29,7 @@ pub use self::registry::{CursorOptions, Registry, RegistryError};
 pub mod backup;
 mod by_time;
 pub(crate) mod error;
+mod firsts;
 mod instances;
 pub(super) mod link;
 mod observers;

@@ -462,6 +462,12 @@ impl Registry {
         }
     }
 
+    /// One cursor, if it exists.
+    #[doc(hidden)]
+    pub fn cursor(&mut self, id: CursorId) -> Result<Option<BacklogState>, RegistryError> {
+        Ok(self.ask(id, Action::Show)?.states.pop())
+    }
+
     /// The cursors of one participant, by name. It reads only the pages that have them.
     #[doc(hidden)]
     pub fn cursors_of(&mut self, participant: NodeId) -> Result<Vec<BacklogState>, RegistryError> {

@@ -49,6 +49,8 @@ pub(super) struct Acks {
     reported: ParticipantSeq,
     /// The caller waits until this number is in force.
     awaited: ParticipantSeq,
+    /// The caller waits until a server has accepted or refused `wanted`.
+    is_reply_awaited: bool,
     /// When to ask what is in force; `None` while nothing can be owed.
     next_query_at: Option<LocalTime>,
     /// When the last query was sent, if that was the last message and has no reply yet.
@@ -67,7 +69,8 @@ impl Acks {
 
     /// Forgets what the servers have said: a successor may lack the latest acknowledgements.
     pub(super) fn begin_again(&mut self, resumes: bool) {
-        *self = Self { wanted: self.wanted, awaited: self.awaited, ..Self::new(self.cursor, resumes) };
+        let Self { wanted, awaited, is_reply_awaited, .. } = *self;
+        *self = Self { wanted, awaited, is_reply_awaited, ..Self::new(self.cursor, resumes) };
     }
 
     /// Whether the servers keep transactions up to `seq` that the caller has not acknowledged.
@@ -81,6 +84,18 @@ impl Acks {
         // The right may have been granted, or the cursor added, since the last reply.
         self.is_forbidden = false;
         self.is_cursor_missing = false;
+    }
+
+    /// Sends the last acknowledgement at once, and repeats it at the urgent pace until a server has accepted it.
+    pub(super) fn await_reply(&mut self) {
+        self.is_reply_awaited = true;
+        self.is_forbidden = false;
+        self.is_cursor_missing = false;
+        self.sent_at = LocalTime::default();
+    }
+
+    pub(super) fn is_accepted(&self) -> bool {
+        !self.is_reply_awaited || self.is_settled()
     }
 
     pub(super) fn is_refused(&self) -> bool {
@@ -152,7 +167,7 @@ impl Acks {
         if self.is_refused() {
             return self.sent_at.plus(if is_new { REFUSED_PAUSE } else { REFUSED_REPEAT_PAUSE });
         }
-        let is_caller_waiting = self.awaited > self.confirmed;
+        let is_caller_waiting = self.awaited > self.confirmed || self.is_reply_awaited;
         let is_urgent = self.is_urgent || is_caller_waiting;
         let first_pause = if is_urgent { URGENT_PAUSE } else { RELAXED_PAUSE };
         // The pause doubles with each repeat of the same number.
@@ -197,6 +212,9 @@ impl Acks {
             let shown = state.acked;
             mutate!(ConfirmAck => let shown = self.sent);
             self.first_shown.get_or_insert(shown);
+            if self.sent == self.wanted && !self.is_forbidden && !self.is_cursor_missing {
+                self.is_reply_awaited = false;
+            }
             // Replies to acknowledgements overtake each other, so they never lower `confirmed`. The reply to a query
             // may: the cursor may have been added again, further back.
             self.confirmed = if query_sent_at.is_some() { shown } else { self.confirmed.max(shown) };

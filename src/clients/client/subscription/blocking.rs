@@ -11,9 +11,9 @@ use ordain_session::shared::batch::Batch;
 use ordain_session::shared::bookmark::{Bookmark, Position};
 use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::PAYLOAD_MAX;
-use ordain_wire::client::ToClient;
+use ordain_wire::client::{ToClient, ToClientMessages};
 use ordain_wire::data::cursor::CursorId;
-use ordain_wire::history::Landmark;
+use ordain_wire::history::{Ancestry, Landmark};
 
 use super::ack::Acks;
 use super::error::SubscriptionError;
@@ -224,6 +224,25 @@ impl Subscription {
             self.transmit(&ack);
         }
         Ok(())
+    }
+
+    /// Like [`Subscription::acknowledge`], for a caller that waits until [the servers have
+    /// replied](Subscription::is_ack_accepted).
+    #[doc(hidden)]
+    pub fn acknowledge_at_once(&mut self, bookmark: Bookmark) -> Result<(), SubscriptionError> {
+        // Replies to earlier acknowledgements must not pass for that to this one.
+        let now = self.receive()?;
+        self.machine.ack(super::error::position_in(bookmark, self.machine.participant())?)?;
+        self.machine.acks.await_reply();
+        self.send(now);
+        Ok(())
+    }
+
+    /// Whether a server has accepted that acknowledgement. It may not be in force yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ack_accepted(&self) -> bool {
+        self.machine.acks.is_accepted()
     }
 
     /// Like [`Subscription::acknowledge`], but takes a position, and leaves an error to the next call of
@@ -448,13 +467,23 @@ impl Subscription {
         let now = clock::monotonic();
         self.machine.advance(now);
         let listed_servers = self.link.cluster.servers.len();
+        if self.link.superseded.has(self.position().instance) {
+            self.machine.leave_instance();
+        }
+        let mut ancestry = Ancestry::default();
         self.link.receive_all(&mut self.buffers, |server, heard| match heard {
-            Heard::Messages(instance, messages) => {
-                for (_, message) in messages {
+            Heard::Messages(instance, mut messages) => {
+                while let Some((_, message)) = messages.next() {
                     match message {
                         ToClient::Opened(opened) => {
                             self.counted_instance = instance;
                             self.warnings.check_list(listed_servers, opened.servers);
+                        }
+                        // This is a part of the reply to a greeting, and says nothing about the position.
+                        ToClient::History(history) if has_opened(messages.clone()) => {
+                            if instance == self.machine.position().instance {
+                                ancestry = history.ancestry();
+                            }
                         }
                         _ => self.machine.on_message(now, server, instance, &message),
                     }
@@ -464,6 +493,8 @@ impl Subscription {
             Heard::Challenge => self.machine.on_challenge(server),
             Heard::Nothing => {}
         })?;
+        self.link.superseded.add_all(&ancestry);
+        self.link.superseded.add_all(self.machine.ancestors());
         // Once a silence has ended, the part that was returned as an error must not count for the next one.
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.warnings.is_due(self.machine.unserved()) {
@@ -494,6 +525,10 @@ impl Subscription {
             machine.put(&outgoing.message, session, body)
         }));
     }
+}
+
+fn has_opened(mut messages: ToClientMessages<'_>) -> bool {
+    messages.any(|(_, message)| matches!(message, ToClient::Opened(_)))
 }
 
 /// The socket, for `poll` or `epoll`: see [`Subscription::sleep_max`].

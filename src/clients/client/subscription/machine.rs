@@ -85,7 +85,7 @@ pub(super) struct Machine {
     instance: Instance,
     /// Who has named which instance: at first, and later in a HISTORY.
     reports: InstanceReports,
-    /// The ancestors of the instance, if the subscription has come from one, and the last number handed out before.
+    /// The ancestors of the successor, if the subscription has met one, and the last number handed out before.
     ancestors: Ancestry,
     last_inherited: ParticipantSeq,
     lost: Option<Loss>,
@@ -656,12 +656,29 @@ impl Machine {
             }
             // The caller has taken it, so the subscription ends for good.
             Fit::Lost => self.lost = Some(Loss { running, cut: None }),
-            Fit::BeyondCut => self.lost = Some(Loss { running, cut: ancestry.cut_of(self.instance) }),
+            Fit::BeyondCut => {
+                self.lost = Some(Loss { running, cut: ancestry.cut_of(self.instance) });
+                self.ancestors = ancestry;
+            }
         }
         self.current = Attachment::to(server, Health::Unknown);
         self.forget_standby_position();
         self.search.end();
         self.restart();
+    }
+
+    pub(super) const fn ancestors(&self) -> &Ancestry {
+        &self.ancestors
+    }
+
+    /// R-SUPERSEDED: the instance has a successor, which may not have the transactions that are waiting here.
+    pub(super) fn leave_instance(&mut self) {
+        if self.server().is_some() || self.stream.waiting() > 0 {
+            self.stream.reset(self.bookmark().landmark);
+            self.current = Attachment::to(self.current.server, Health::Down);
+            self.forget_standby_position();
+            self.restart();
+        }
     }
 
     pub(super) fn on_obstacle(&mut self, server: ServerId, obstacle: Obstacle) {

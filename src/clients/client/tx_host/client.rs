@@ -26,6 +26,7 @@ use crate::connector::Connector;
 use crate::names::Names;
 use crate::outcomes::sides::Sides;
 use crate::refused_sends::RefusedSends;
+use crate::superseded::Superseded;
 use crate::warnings::Warnings;
 
 /// Datagrams read before retries and sends have their turn.
@@ -261,6 +262,7 @@ pub struct Client {
     send_at: LocalTime,
     counters: Counters,
     pub(super) names: Names,
+    superseded: Superseded,
     pub(super) warnings: Warnings,
     refused_sends: RefusedSends,
     /// How long the client has been trying to open a session, and up to when that is counted.
@@ -294,6 +296,9 @@ impl Client {
         if connector.reads_answer_runs {
             machine.read_answer_runs();
         }
+        for instance in connector.superseded.all() {
+            machine.retire(instance);
+        }
         cluster.measure_paths(&mut machine);
         let inbox = Inbox::new(socket.plain(), PAYLOAD_MAX);
         let out = Gather::new(socket.plain(), PAYLOAD_MAX);
@@ -316,6 +321,7 @@ impl Client {
             send_at: LocalTime::default(),
             counters: Counters::default(),
             names,
+            superseded: connector.superseded.clone(),
             warnings: connector.warnings.clone(),
             refused_sends: RefusedSends::new(connector.warnings.clone()),
             unserved: Span::default(),
@@ -616,12 +622,13 @@ impl Client {
                 );
             }
             // Another cluster may have taken this address, so its replies must not end the search for the server.
-            if names.is_following() && machine.other_instances().all(|(other, _)| other != server) {
+            if names.is_following() && !machine.is_foreign(server) {
                 names.on_reply(server);
             }
         }
         let now = clock::monotonic();
         machine.tick(now, &mut |event| results.on_event(now, event));
+        self.superseded.add_all(self.machine.ancestry());
         self.turn_calls(now);
         self.report_silence(now);
         self.report_gap(now);

@@ -20,8 +20,8 @@ use ordain_wire::transaction::{TRANSACTION_MAX, len_of};
 
 use ordain_types::Mutation;
 
-/// The most backlogs, with those of vote sequences.
-pub(super) const BACKLOG_SLOTS: usize = 2 * REGISTERED_MAX;
+/// The most backlogs, with those of vote sequences and that of the whole order.
+pub(super) const BACKLOG_SLOTS: usize = 2 * REGISTERED_MAX + 1;
 const TAG_LEN: usize = 4;
 /// The bytes of a transaction in one cell.
 const CELL_PAYLOAD: usize = CELL - TAG_LEN;

@@ -10,13 +10,14 @@
 //! are positions: counts of delivered entries, commands included. A cell is the unit of a backlog's memory (`backlog`).
 //! A cursor's *rule* is its `drop_after`.
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, mutate};
-use ordain_wire::command::{Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
+use ordain_wire::command::{Change, Declined, NO_QUOTA, REGISTERED_MAX};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow, Mark};
-use ordain_wire::transaction::{TRANSACTION_MAX, transaction_len};
+use ordain_wire::transaction::transaction_len;
 
 use super::backlog::{Backlog, cells_of, narrow};
 use super::commands::{Command, CursorChange, InArchive};
+use super::dropping::buffers::QUOTA_MIN_CELLS;
 use super::limits::DataLimits;
 use super::state::DataState;
 use crate::records::{Record, Records};
@@ -25,12 +26,12 @@ use crate::state::Ledger;
 /// The number of a new backlog's end. It leaves room for the retained transactions that are put before it.
 pub(super) const FIRST_CELL: u64 = 1 << 32;
 
-const _: () = assert!(2 * cells_of(TRANSACTION_MAX) <= (QUOTA_MIN / CELL) as u64, "half a quota takes any short data");
-
 /// What an add will do.
 #[derive(Clone, Copy)]
 struct Add {
     quota: Quota,
+    /// The cells of that quota which other backlogs must give up (R-BUFFER).
+    taken: u64,
     /// The start that a new cursor has asked for.
     after: Option<u64>,
     /// The backlog reaches back to this number for it. The archives have what lies in between.
@@ -202,6 +203,31 @@ impl DataState {
         self.follow_cursors(backlog_index);
     }
 
+    /// Whether the pool of this participant, or of the whole order, takes no further backlog.
+    fn has_most_backlogs(&self, participant: Option<NodeId>) -> bool {
+        let backlogs = self.pool_of(participant).backlogs;
+        if !self.rules.shares_buffers() || self.is_reserved_for_votes(participant) {
+            return backlogs >= REGISTERED_MAX;
+        }
+        // The whole order is no participant, so a standby neither takes the place of one, nor is kept out by them.
+        participant.is_some() && backlogs - usize::from(self.backlogs.has_order()) >= REGISTERED_MAX
+    }
+
+    /// The cells that other backlogs must give up, so that a quota can change from `old` cells to `new`.
+    fn find_space(&self, participant: Option<NodeId>, old: u64, new: u64, limits: DataLimits) -> Result<u64, Declined> {
+        // The quotas may exceed a limit that was lowered, so only growth is declined.
+        if new <= old {
+            return Ok(0);
+        }
+        let pool = self.pool_of(participant);
+        // Votes are too long for a buffer that has shrunk. Their pool is allocated on demand, so it grows instead.
+        if self.is_reserved_for_votes(participant) && self.is_crowded(pool) && new == QUOTA_MIN_CELLS {
+            return Ok(0);
+        }
+        let missing = (pool.quotas - old + new).saturating_sub((limits.backlog / CELL) as u64);
+        if missing > 0 && missing > self.spare_for(participant, limits) { Err(Declined::NoMemory) } else { Ok(missing) }
+    }
+
     /// The quota after an add that asks for so many bytes. Zero asks for no change, or for the default.
     fn quota_for(&self, id: CursorId, bytes: u64, backlog: Option<&Backlog>, limits: DataLimits) -> Quota {
         let unchanged = || match backlog {
@@ -320,20 +346,17 @@ impl Ledger {
             return Err(Declined::NotRegistered);
         }
         let used_cells = backlog.map_or(0, Backlog::used);
-        if quota.cells < used_cells.max((QUOTA_MIN / CELL) as u64) {
+        // A buffer may have shrunk below what a client can ask for.
+        let is_too_small = quota.cells < QUOTA_MIN_CELLS && (quota.is_cap || quota.cells != old_quota.cells);
+        if is_too_small || quota.cells < used_cells {
             return Err(Declined::QuotaTooSmall);
         }
-        let pool = self.data.pool_of(id.participant());
-        let exceeds_backlogs = backlog.is_none() && pool.backlogs >= REGISTERED_MAX;
-        let exceeds_cursors = cursor.is_none() && pool.cursors >= CURSORS_MAX;
+        let exceeds_backlogs = backlog.is_none() && self.data.has_most_backlogs(id.participant());
+        let exceeds_cursors = cursor.is_none() && self.data.pool_of(id.participant()).cursors >= CURSORS_MAX;
         if exceeds_backlogs || exceeds_cursors {
             return Err(Declined::TooMany);
         }
-        // The quotas may exceed a limit that was lowered, so only growth is declined.
-        let grows = quota.cells > old_quota.cells;
-        if grows && pool.quotas - old_quota.cells + quota.cells > (limits.backlog / CELL) as u64 {
-            return Err(Declined::NoMemory);
-        }
+        let taken = self.data.find_space(id.participant(), old_quota.cells, quota.cells, limits)?;
 
         // An add never moves a cursor that exists.
         let after = if cursor.is_none() { after.map(ParticipantSeq::get) } else { None };
@@ -341,7 +364,7 @@ impl Ledger {
             Some(after) => Some(self.reach_for(id.participant(), after, quota.cells - used_cells, last_archived)?),
             None => None,
         };
-        Ok(Some(Add { quota, after, reach, drop_after }))
+        Ok(Some(Add { quota, taken, after, reach, drop_after }))
     }
 
     /// The sequence number after which a backlog must begin, so that it and the archives keep all after `after`. It may
@@ -407,13 +430,14 @@ impl Ledger {
     pub(crate) fn room_for_add(&self, command: Command) -> Option<usize> {
         let command = command.change()?;
         let add = self.judge_delivered(command)?;
-        self.room_for_quota(command.id.participant(), add.quota.cells)
+        self.room_for_quota(command.id.participant(), add.quota.cells, add.taken)
     }
 
-    fn room_for_quota(&self, participant: Option<NodeId>, quota: u64) -> Option<usize> {
+    /// The same for a new quota, of which other backlogs give up `taken` cells.
+    fn room_for_quota(&self, participant: Option<NodeId>, quota: u64, taken: u64) -> Option<usize> {
         let backlogs = &self.data.backlogs;
         let others = backlogs.quotas() - backlogs.get(participant).map_or(0, |backlog| backlog.row.quota);
-        let bytes = narrow(others + quota) * CELL;
+        let bytes = narrow(others - taken + quota) * CELL;
         (bytes > backlogs.capacity()).then_some(bytes)
     }
 
@@ -441,6 +465,7 @@ impl Ledger {
         let slowest = self.data.cursors.slowest(participant).copied();
         let covered_by = slowest.filter(|slowest| plan.after.is_none_or(|after| slowest.acked.seq <= after));
 
+        self.shrink_buffers_for(participant, plan.taken);
         let backlog_index = self.size_and_fill_backlog(participant, plan, old_backlog.as_ref());
 
         let found = self.data.cursors.index(command.id);
@@ -528,7 +553,7 @@ impl Ledger {
 
     /// Resizes a backlog to `quota` cells, or makes an empty one. Returns its index.
     pub(super) fn set_quota(&mut self, participant: Option<NodeId>, quota: u64) -> usize {
-        if let Some(room) = self.room_for_quota(participant, quota) {
+        if let Some(room) = self.room_for_quota(participant, quota, 0) {
             self.data.backlogs.reserve(room);
             self.data.cursors.reserve();
         }

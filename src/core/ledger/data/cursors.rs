@@ -34,10 +34,14 @@ pub(super) struct Cursors {
     pub(super) revision: u64,
     /// Whether named cursors are in force.
     pub(super) are_named: bool,
+    /// Whether [`CursorId::MOVING`] is among them. Each transaction asks that.
+    pub(super) has_moving: bool,
     /// How many cursors their rules have dropped.
     pub(super) dropped: u64,
     /// The latest of those, for the log. No snapshot has them.
     pub(super) last_dropped: VecDeque<CursorId>,
+    /// The latest dropped cursors of the whole order that have not been added again. No snapshot has them.
+    pub(super) missing_of_order: [Option<CursorId>; 4],
     /// `all` and `dropped` as they were when the current snapshot began.
     pub(super) kept: Vec<(CursorRow, Cap)>,
     pub(super) kept_dropped: u64,
@@ -59,6 +63,7 @@ impl Cursors {
     pub(super) fn clear(&mut self) {
         self.all.clear();
         self.last_dropped.clear();
+        self.missing_of_order = Default::default();
         self.reindex();
         self.are_named = false;
         self.dropped = 0;
@@ -115,6 +120,8 @@ impl Cursors {
     /// Rebuilds both indices after cursors were added or removed. Every cursor then counts as moved.
     pub(super) fn reindex(&mut self) {
         self.revision += 1;
+        self.has_moving = self.index(CursorId::MOVING).is_ok();
+        self.missing_of_order = self.missing_of_order.map(|id| id.filter(|id| self.index(*id).is_err()));
         let leaves = self.all.len();
         self.tree.clear();
         // The first half is for the inner nodes, with the root at 1. The second has the leaves: each cursor's index.
@@ -163,6 +170,13 @@ impl Cursors {
                 self.last_dropped.pop_front();
             }
             self.last_dropped.push_back(cursor.id);
+            if participant.is_none() {
+                // The first free place is taken, or else that of the oldest.
+                let last = self.missing_of_order.len() - 1;
+                let replaced = self.missing_of_order.iter().position(Option::is_none).unwrap_or(last);
+                self.missing_of_order[..=replaced].rotate_right(1);
+                self.missing_of_order[0] = Some(cursor.id);
+            }
             self.dropped = self.dropped.saturating_add(1);
         }
     }

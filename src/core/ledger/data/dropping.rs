@@ -8,6 +8,7 @@
 //! replica's own cursor. So a backlog of votes judges and drops whole replicas. While it is full, no replica can move a
 //! cursor, so the servers give the sign of life for them.
 
+pub(super) mod buffers;
 mod fitting;
 
 use ordain_types::{Cause, DATA_MAX, NodeId, Participants, Span, Timestamp, mutate};
@@ -245,9 +246,20 @@ impl DataState {
 }
 
 impl Ledger {
+    /// R-MOVE: whether the order has ended here, so that a successor can continue it without a loss.
+    #[must_use]
+    #[inline]
+    pub const fn is_moving(&self) -> bool {
+        self.data.cursors.has_moving && self.data.rules.stops_for_move()
+    }
+
     /// Finds room in the backlogs for a transaction with `data_len` bytes of data, or says why the first has none.
     #[inline(never)]
     pub(crate) fn first_full(&mut self, participants: Participants<'_>, data_len: usize) -> Option<Why> {
+        if self.is_moving() {
+            // No session remembers this refusal, so the sender's retry gets its place from the successor.
+            return Some(Why::NoRoomYet { retry_after_ms: RETRY_MAX_MS });
+        }
         let why = self.find_room_in_all(participants, data_len).err();
         mutate!(IgnoreQuota in self.data.backlogs.mutation => return None);
         why
@@ -332,6 +344,12 @@ impl Ledger {
     #[must_use]
     pub fn dropped_cursors(&self) -> (u64, Option<CursorId>) {
         (self.data.cursors.dropped, self.data.cursors.last_dropped.back().copied())
+    }
+
+    /// The latest few cursors of the whole order that were dropped, and not added again. Those from before a snapshot
+    /// are left out.
+    pub fn missing_cursors_of_order(&self) -> impl Iterator<Item = CursorId> {
+        self.data.cursors.missing_of_order.into_iter().flatten()
     }
 
     /// The cursors that were dropped after the first `known`, numbered from 1. Those from before a snapshot are left

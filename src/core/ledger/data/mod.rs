@@ -13,7 +13,7 @@
 //! | `joins`, `long_records`, `encoded` | long data: its pieces; its place in a snapshot; reading a part of it |
 //! | `backlog` | the unacknowledged transactions of registered participants |
 //! | `cursors`, `keeping`, `dropping` | who still needs them; what is kept for them; what happens when a backlog is full |
-//! | `dropping::fitting` | a backlog grows for long data, or refuses it |
+//! | `dropping::fitting`, `dropping::buffers` | a backlog grows for long data, or refuses it; others give it space |
 //! | `archived` | what a majority has archived leaves the backlogs |
 //! | `commands`, `changes` | the entries; how they add, acknowledge and remove cursors |
 //! | `votes` | room for vote sequences, and the cursors that accompany a replica's own |

@@ -7,12 +7,12 @@ use alloc::vec::Vec;
 
 use ordain_types::{NodeId, OrderNo, Span, Timestamp, updated};
 use ordain_wire::Features;
-use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{CELL, CursorRow};
 
 use super::backlog::BACKLOG_SLOTS;
 use super::cursors::CURSOR_SLOTS;
+use super::dropping::buffers::BUFFER_MIN;
 use crate::state::Ledger;
 
 const HEAD_LEN: usize = 3 * 8;
@@ -54,7 +54,7 @@ impl Listed {
         let [participant, acked, last, oldest, quota, is_capped, drop_after] = words;
         let participant =
             if participant == WHOLE_ORDER { None } else { Some(NodeId::new(participant.try_into().ok()?)) };
-        if acked > last || quota < QUOTA_MIN as u64 {
+        if acked > last || quota < BUFFER_MIN as u64 {
             return None;
         }
         Some(Self {

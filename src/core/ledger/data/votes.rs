@@ -88,6 +88,9 @@ impl DataState {
 
     /// The quota of the backlog that this cursor begins, in cells, if none is asked for.
     pub(super) fn first_quota(&self, cursor: CursorId, limits: DataLimits) -> u64 {
+        if cursor.participant().is_none() {
+            return self.default_quota(limits).max(self.least_first_buffer_of_order(limits));
+        }
         let service = self.replica_of(cursor).and_then(|replica| self.backlogs.get(replica.id.participant()));
         let Some(service) = service else { return self.default_quota(limits) };
         // With archives, the backlog is only a buffer. Without, it limits how long a replica may be away.

@@ -1,12 +1,15 @@
 //! Each switch changes what it should, whatever the other switches are.
-use ordain_types::{DATA_MAX, NodeId, ParticipantSeq, RequestNo, ServerId, ServerSet, SessionId, Span, TxId};
+use ordain_types::{
+    DATA_MAX, LONG_DATA_MAX, NodeId, ParticipantSeq, RequestNo, ServerId, ServerSet, SessionId, Span, TxId,
+};
 use ordain_wire::archive::Health;
-use ordain_wire::command::{Change, Declined, QUOTA_MIN};
+use ordain_wire::command::{Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use ordain_wire::frame::IdShare;
 
 use super::*;
+use crate::data::roster::Roster;
 use crate::{Command, DataLimits, DetailedOutcome, Entry, Limits, Participants, Why};
 
 const SERVICE: NodeId = NodeId::new(7);
@@ -172,6 +175,66 @@ fn a_right_guess_of_another_senders_data_is_refused(bench: &mut Bench) -> bool {
     send(2) == DetailedOutcome::Refused(ordain_types::Refusal::TxDiffers.into())
 }
 
+fn empty_buffers_make_room_for_a_quota(bench: &mut Bench) -> bool {
+    bench.command(Command::Archives(Health::Working));
+    let add = |quota: usize| Change::Add { quota: quota as u64, seen: u64::MAX };
+    bench.change(SERVICE.into(), add(LIMITS.backlog)).unwrap();
+    let is_buffer = bench.change(SERVICE.into(), Change::Add { quota: NO_QUOTA, seen: u64::MAX }).is_ok();
+    let is_granted = bench.change(NodeId::new(8).into(), add(LIMITS.backlog - QUOTA_MIN)).is_ok();
+    assert_eq!(bench.ledger.quotas(), LIMITS.backlog as u64);
+    assert_eq!(bench.change(NodeId::new(9).into(), add(QUOTA_MIN)), Err(Declined::NoMemory));
+    is_buffer && is_granted
+}
+
+fn a_move_ends_the_order_until_it_is_called_off(bench: &mut Bench) -> bool {
+    bench.add(CursorId::MOVING, None).unwrap();
+    bench.ledger.move_into(bench.ledger.capacity, None);
+    let is_refused = matches!(bench.send(SERVICE), DetailedOutcome::Refused(Why::NoRoomYet { .. }));
+    bench.change(CursorId::MOVING, Change::Remove { seen: u64::MAX }).unwrap();
+    assert!(matches!(bench.send(SERVICE), DetailedOutcome::Numbered(_)));
+    is_refused
+}
+
+#[test]
+fn the_most_participants_and_their_votes_fit_beside_a_standby_in_each_profile() {
+    let standby = CursorId::new(None, "site-b").unwrap();
+    let of = |id: usize| CursorId::new(Some(NodeId::new(id.try_into().unwrap())), "a").unwrap();
+    for limits in [DataLimits::LAPTOP, DataLimits::DEFAULT] {
+        let mut bench = Bench::requiring(Features::ALL);
+        bench.command(Command::Offer { server: ServerId::default(), limits, vacant: ServerSet::EMPTY });
+        bench.command(Command::Archives(Health::Working));
+        bench.ledger.reserve_data(limits);
+        let add = |bench: &mut Bench, cursor| {
+            let add = Change::AddCursor { quota: 0, seen: u64::MAX, after: None, drop_after: None };
+            let command = bench.ledger.plan_change(cursor, add, None, limits)?;
+            bench.command(command.unwrap());
+            Ok(bench.ledger.backlog(cursor).unwrap().quota)
+        };
+        for id in 0..REGISTERED_MAX {
+            add(&mut bench, of(id)).unwrap();
+        }
+        assert_eq!(add(&mut bench, of(REGISTERED_MAX)), Err(Declined::TooMany));
+        assert_eq!(add(&mut bench, standby), Ok(limits.backlog as u64 / 32));
+        for id in 0..REGISTERED_MAX {
+            let ids = [u32::try_from(id).unwrap().to_le_bytes()];
+            assert_eq!(bench.ledger.first_full(Participants::held(&ids), LONG_DATA_MAX), None, "participant {id}");
+        }
+        for id in 0..REGISTERED_MAX {
+            add(&mut bench, votes::vote_cursor(of(id)).unwrap()).unwrap();
+        }
+        // Even a buffer that has shrunk takes another cursor.
+        let smallest = bench.ledger.backlogs().min_by_key(|state| state.quota).unwrap();
+        assert_eq!(add(&mut bench, CursorId::new(smallest.cursor.participant(), "b").unwrap()), Ok(smallest.quota));
+        assert!(bench.ledger.quotas() <= limits.backlog as u64);
+
+        let mut roster = Vec::new();
+        Roster::write(&bench.ledger, &mut roster);
+        assert!(Roster::read(&roster).is_some());
+        bench.ledger.move_into(bench.ledger.capacity, None);
+        assert_eq!(bench.ledger.registered(), 2 * REGISTERED_MAX);
+    }
+}
+
 #[test]
 fn each_switch_changes_its_own_rules_and_no_others() {
     type Probe = fn(&mut Bench) -> bool;
@@ -183,7 +246,9 @@ fn each_switch_changes_its_own_rules_and_no_others() {
         Features::LONG_DATA,
         Features::LATEST,
     ];
-    let rules: [(&str, Features, Probe); 10] = [
+    let rules: [(&str, Features, Probe); 12] = [
+        ("buffers", Features::LATEST.with(Features::ARCHIVE_FORMAT), empty_buffers_make_room_for_a_quota),
+        ("moves", Features::LATEST, a_move_ends_the_order_until_it_is_called_off),
         ("senders", Features::LATEST, a_right_guess_of_another_senders_data_is_refused),
         ("archives", Features::ARCHIVE_FORMAT, archives_relieve_backlogs),
         ("outages", Features::ARCHIVE_FORMAT, an_outage_drops_no_cursor),

@@ -99,6 +99,8 @@ pub struct RecoveredState {
     frames: BTreeMap<(StreamId, FrameNo), Vec<u8>>,
     /// Once an archive has continued the ledger: the last number when its registrations were known.
     registrations_as_of: Option<OrderNo>,
+    /// The order has ended with this ledger for a move, whose cursor has since been removed.
+    has_moved: bool,
 }
 
 impl RecoveredState {
@@ -113,6 +115,7 @@ impl RecoveredState {
             reports: Vec::new(),
             frames: BTreeMap::new(),
             registrations_as_of: None,
+            has_moved: false,
         }
     }
 
@@ -190,6 +193,19 @@ impl RecoveredState {
     /// Removes a cursor, if it exists. The backlogs must be settled.
     pub fn remove_cursor(&mut self, id: CursorId) {
         self.ledger.remove_cursor(id);
+    }
+
+    /// R-MOVE: removes the cursor of a move, which would keep a successor from ordering. The backlogs must be settled.
+    pub fn end_move(&mut self) {
+        self.has_moved = self.is_moved();
+        self.ledger.remove_cursor(CursorId::MOVING);
+    }
+
+    /// Whether the order has ended with this ledger, given that nobody has called the move off afterwards.
+    #[must_use]
+    pub const fn is_moved(&self) -> bool {
+        // An archive that continues the ledger shows that the move was called off.
+        self.has_moved || (self.ledger.is_moving() && self.registrations_as_of.is_none())
     }
 
     /// Notes that these journals have lost their ends, so they count towards no majority.

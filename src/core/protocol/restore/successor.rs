@@ -30,7 +30,8 @@ pub struct Successor {
 
 impl Successor {
     /// Continues `parent` as `instance`, which must be random. `is_lossless` asserts that its journals are the last
-    /// ones that their servers wrote. Returns `None` if they are then no majority, or `servers` is out of range.
+    /// ones that their servers wrote, or that it has ended for a move. Returns `None` if they are then no majority, or
+    /// `servers` is out of range.
     #[must_use]
     pub fn new(parent: RecoveredState, instance: Instance, servers: usize, is_lossless: bool) -> Option<Self> {
         Self::in_place_of(&[], parent, instance, servers, is_lossless)
@@ -46,7 +47,7 @@ impl Successor {
         servers: usize,
         is_lossless: bool,
     ) -> Option<Self> {
-        if is_lossless {
+        if is_lossless && !parent.is_moved() {
             // Only a majority's journals are sure to have every decided frame (R-CUT).
             if !parent.has_majority() {
                 return None;

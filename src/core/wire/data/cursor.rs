@@ -33,6 +33,15 @@ impl CursorId {
     /// Bytes that it takes besides the participant.
     pub(crate) const REST_LEN: usize = 1 + NAME_MAX;
 
+    /// While this cursor of the whole order exists, the cluster orders nothing, because it is moving to another site.
+    #[doc(hidden)]
+    pub const MOVING: Self = {
+        const NAME: &[u8] = b"ordain.moving";
+        let mut cursor = Self::unnamed(None);
+        cursor.name.split_at_mut(NAME.len()).0.copy_from_slice(NAME);
+        cursor
+    };
+
     /// A cursor of a participant, or with `None` of the whole order.
     ///
     /// # Errors

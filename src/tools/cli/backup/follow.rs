@@ -12,7 +12,7 @@ use std::thread;
 
 use ordain_archive::{Dir, Files as _};
 use ordain_client::cluster::Cluster;
-use ordain_client::{Connector, RegistryError};
+use ordain_client::{Connector, QueryError, RegistryError, SubscriptionError};
 use ordain_journal::backup::Header;
 use ordain_keys::{Identity, LOCAL};
 use ordain_os::resolver::resolve_all;
@@ -27,7 +27,7 @@ use ordain_types::{Instance, LocalTime, Span};
 use sd_notify::NotifyState;
 
 use crate::error::{Error, Status};
-use crate::flags::Target;
+use crate::flags::{Target, Unresolved};
 use crate::serve;
 use crate::signals::Interrupt;
 
@@ -65,14 +65,20 @@ impl Follow<'_> {
     fn follow_or_watch(&self, stop: &Interrupt) -> Result<(), Error> {
         match DirBuilder::new().mode(0o700).create(self.dir) {
             Err(cause) if cause.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(Error::file("DIR", self.dir, &cause));
+                use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+                let is_mistake = matches!(cause.kind(), NotFound | NotADirectory | PermissionDenied);
+                return Err(if is_mistake { Error::file("DIR", self.dir, &cause) } else { self.stopped(cause.into()) });
             }
             _ if !self.dir.is_dir() => return Err(Error::file("DIR", self.dir, &io::ErrorKind::NotADirectory.into())),
             _ => {}
         }
         let folder = Directory(self.dir.to_owned());
         loop {
-            let marker = Marker::read(&folder).map_err(|cause| Error::io(self.dir.display(), &cause))?;
+            let marker = Marker::read(&folder).map_err(|cause| match cause.raw_os_error() {
+                Some(_) => self.stopped(cause.into()),
+                // The file is damaged, which no restart changes.
+                None => Error::io(self.dir.display(), &cause),
+            })?;
             let next = match marker.and_then(|marker| marker.ended_by) {
                 Some(successor) => self.watch(&folder, successor, stop)?,
                 None => self.follow(&folder, stop)?,
@@ -107,14 +113,18 @@ impl Follow<'_> {
         let Err(cause) = files.list() else { return Ok(Box::new(files)) };
         if matches!(folder.lock(), Ok(None)) {
             let dir = self.dir.display();
-            return Err(Error::no(format!("{dir} is in use by another follower, a restore or a server")));
+            return Err(Error::unreachable(format!("{dir} is in use by another follower, a restore or a server")));
         }
         Err(self.stopped(cause.into()))
     }
 
     fn connector(&self) -> Result<Connector, Error> {
+        let (connector, _) = self.target.connector().map_err(|error| {
+            // A host may start before its name service does.
+            if error.cause::<Unresolved>().is_some() { Error::unreachable(error) } else { error }
+        })?;
         // The follower's own reports say when the first site is silent.
-        Ok(self.target.connector()?.0.on_warning(|warning| tracing::debug!("{warning}")))
+        Ok(connector.on_warning(|warning| tracing::debug!("{warning}")))
     }
 
     fn process(&self) -> Process<'_> {
@@ -167,17 +177,23 @@ impl Follow<'_> {
         servers.flat_map(|server| resolve_all(&server.host, server.client_port).unwrap_or_default()).collect()
     }
 
+    /// The unit restarts the follower only after status 69, so every fault that may pass by itself must have that.
     fn stopped(&self, why: Stop) -> Error {
         let line = format!("{}: {why}", self.dir.display());
         let status = match why {
             Stop::Disk(cause) if cause.kind() == io::ErrorKind::PermissionDenied => Status::Permission,
             Stop::Disk(_) | Stop::DiskFull | Stop::Vanished(_) | Stop::Host(_) => Status::Unreachable,
-            Stop::OtherName(_)
-            | Stop::ForeignFile(_)
-            | Stop::OtherKey
-            | Stop::CannotWatch
+            // The key may have been changed during an outage. Backlogs that are too large may drain, and cursors may go.
+            Stop::OtherKey
             | Stop::BackupTooLarge { .. }
             | Stop::CursorsNeedMore { .. }
+            | Stop::Cursor(RegistryError::TooMany) => Status::Unreachable,
+            // The host may be short of sockets or memory, or have no route yet.
+            Stop::Subscription(SubscriptionError::Io(_))
+            | Stop::Unreachable(RegistryError::Query(QueryError::Io(_))) => Status::Unreachable,
+            Stop::OtherName(_)
+            | Stop::ForeignFile(_)
+            | Stop::CannotWatch
             | Stop::Cursor(RegistryError::NoMemory { .. }) => Status::Usage,
             Stop::Unreachable(error) | Stop::Cursor(error) => Error::from(error).status(),
             Stop::Subscription(error) => Error::from(error).status(),
@@ -188,6 +204,7 @@ impl Follow<'_> {
             | Stop::BeyondCut { .. }
             | Stop::RolledBack(_)
             | Stop::ForeignCursor(_)
+            | Stop::SharedCursor(_)
             | Stop::CursorAhead { .. } => Status::No,
         };
         Error::new(status, line)

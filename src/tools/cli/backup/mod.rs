@@ -71,10 +71,10 @@ copying. It keeps watching the original cluster, and exits with an error if that
 docs/operate/standby.md.
 
 Exit status: 0 written and synced, or the follower was told to stop; 1 a transaction that a registered reader needs is \
-gone, the servers' release does not support backups, the follower's directory or cursor is in use, the cluster's \
-history does not match the directory's, or the original cluster came back after a failover; 2 usage error, FILE \
-exists, or --size is too small; 69 no answer in time, or the follower's disk is full or has failed; 77 permission \
-denied.";
+gone, the servers' release does not support backups, the follower's cursor is in use, the cluster's history does not \
+match the directory's, or the original cluster came back after a failover; 2 usage error, or FILE exists; 69 no answer \
+in time, or the follower has met a fault that may pass, such as a full disk, a directory in use, or too small a --size; \
+77 permission denied.";
 
 /// The size of a standby's directory, unless one is given, and the least.
 const SIZE_DEFAULT: u64 = 10 << 30;

@@ -230,13 +230,18 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
                 nobody
             }
             (Err(cause), None) => {
-                return Err(Error::usage(format!("{}; use IP addresses, or fix name resolution", message(at, &cause))));
+                return Err(Error::usage(Unresolved(message(at, &cause))));
             }
         };
         servers.push(address);
     }
     Ok(servers)
 }
+
+/// No server's name has an address.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; use IP addresses, or fix name resolution")]
+pub(crate) struct Unresolved(String);
 
 /// Reads a server's id.
 pub(super) fn server_id(text: &str) -> Result<ServerId, String> {

@@ -63,7 +63,7 @@ changes nothing, says why, and exits with 2. The runbook is docs/operate/recover
 To fail over to a standby site, stop its follower (`ordain backup --follow`), and give the standby's directory as the \
 source. The restore marks that directory as ended, so that the follower can never acknowledge another transaction. The \
 restored cluster does not keep the follower's registration. To rehearse a failover without changing the directory, add \
---drill.
+--drill. For a planned move that loses nothing, first run `ordain stop --all --standby DIR`, and then add --lossless.
 
 If the only source is a file from `ordain restore --out`, the command installs that file, as `ordain \
 install-successor` does. To use the file as the backup for a new restore instead, pass the file's own instance id to \
@@ -84,7 +84,8 @@ pub(super) struct Args {
     #[command(flatten)]
     confirmed: Confirmed,
     /// Fail if any transaction would be lost. With this flag, you confirm that the sources include journals from a
-    /// majority of the servers, and that none of those journals is an old copy
+    /// majority of the servers, and that none of those journals is an old copy. For a standby, you confirm that the
+    /// move which `ordain stop --all --standby` began was not called off
     #[arg(long)]
     lossless: bool,
     /// Restore even if a registered reader needs transactions that no source has. That reader gets an error when it

@@ -2,7 +2,7 @@
 
 use ordain_hist::time::rfc3339;
 use ordain_recovery::archives::mark_at;
-use ordain_recovery::restore::install::dropped;
+use ordain_recovery::restore::install::{dropped, lower_limits};
 use ordain_recovery::rules::plan::Plan;
 use ordain_server::config::Config;
 
@@ -23,6 +23,7 @@ impl Summary<'_> {
             ("readers", self.cursors()),
             ("archive", self.archive()),
             ("dropped", dropped(ledger, self.config)),
+            ("limits", lower_limits(ledger, self.config)),
             ("lost", Some(self.lost())),
             (
                 "servers",
@@ -77,6 +78,10 @@ impl Summary<'_> {
                 )
             });
         }
+        let kept = self.plan.inherited.enclosed(self.config.settings().archive.size);
+        if needed.is_empty() && self.plan.inherited.is_of_standby() && !kept.is_empty() {
+            return Some(format!("found order numbers {held}; numbers {kept} will be kept for retries and readers"));
+        }
         if needed.is_empty() {
             return Some(format!(
                 "found order numbers {held}; keeping them is optional, as no registered reader needs them"
@@ -95,7 +100,10 @@ impl Summary<'_> {
         if undecided > 0 {
             loss += &format!(", and {undecided} transactions in the sources that have no order number yet");
         }
-        if self.plan.recovered.has_majority() {
+        if self.plan.recovered.is_moved() {
+            loss += ". The original cluster stopped ordering at that number for a planned move. Unless that move was \
+                     called off, add --lossless, so that clients can retry their last transactions without errors";
+        } else if self.plan.recovered.has_majority() {
             loss += ". To lose nothing, add --lossless, but only if you are sure that every journal you gave is its \
                      server's latest, and not an old copy";
         }

@@ -14,7 +14,8 @@ use ordain_server::key_rotation::revocations::Revoked;
 use ordain_server::startup::holding::{Holding, Location, unfinished_path};
 use ordain_server::startup::instance_file::Remembered;
 use ordain_server::startup::{LastRun, preflight};
-use ordain_types::{Instance, ServerId, ServerSet};
+use ordain_types::{Instance, OrderNo, ServerId, ServerSet};
+use ordain_wire::data::votes;
 
 use super::receipts::Receipts;
 use super::stopped::{Next, Stopped};
@@ -206,6 +207,9 @@ impl<'a> Install<'a> {
         if gives_first_state && let Some(dropped) = dropped(ledger, &self.site.config) {
             self.site.notices.warn(format_args!("the servers will drop {dropped}"));
         }
+        if gives_first_state && let Some(lower) = lower_limits(ledger, &self.site.config) {
+            self.site.notices.warn(format_args!("the limits in this configuration are {lower}"));
+        }
     }
 
     /// Locks the servers that are meant. On one host these include the parent's that the successor does without.
@@ -371,4 +375,51 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
             first.get() - 1
         )
     })
+}
+
+/// The limits that are lower in this configuration than they were in the parent, and the fix. The successor's servers
+/// put their own in force, so it could refuse what its parent has accepted.
+#[must_use]
+pub fn lower_limits(ledger: &Ledger, config: &Config) -> Option<String> {
+    let before = ledger.limits();
+    let after = config.ledger_limits();
+    let mut limits = vec![
+        ("ledger.retain_entries", before.retain_entries, after.retain_entries),
+        ("ledger.retain_parts", before.retain_parts, after.retain_parts),
+        ("ledger.sessions", before.sessions, after.sessions),
+        ("ledger.sessions_per_key", before.sessions_per_key, after.sessions_per_key),
+        ("ledger.participants", before.participants, after.participants),
+    ];
+    if let Some(before) = ledger.data_limits() {
+        let after = config.data_limits();
+        limits.push(("ledger.retain_data", before.retain_data, after.retain_data));
+        limits.push(("ledger.backlog", before.backlog, after.backlog));
+    }
+    limits.retain(|(_, before, after)| after < before);
+    let mut lower: Vec<_> =
+        limits.iter().map(|(name, before, after)| format!("{name} is {after}, and was {before}")).collect();
+    if after.session_ttl < before.session_ttl {
+        lower.push(format!("ledger.session_ttl is {}, and was {}", after.session_ttl, before.session_ttl));
+    }
+    // The ledger does not have this setting, but its transactions show what the parent has accepted.
+    let data_max = config.settings().write.data_max;
+    let longest = longest_payload(ledger);
+    if data_max < longest {
+        lower.push(format!("write.data_max is {data_max}, and was at least {longest}"));
+    }
+    (!lower.is_empty()).then(|| {
+        format!(
+            "lower than in the original cluster: {}. To keep the original limits, change these settings on all hosts \
+             before you start the servers",
+            lower.join("; ")
+        )
+    })
+}
+
+/// The bytes of the longest retained payload. Votes and decisions do not count, since no setting limits them.
+fn longest_payload(ledger: &Ledger) -> usize {
+    let retained = ledger.retained_from().get()..=ledger.last_order().get();
+    let records = retained.filter_map(|order| ledger.record(OrderNo::new(order)));
+    let sent = records.filter(|record| record.parts().all(|part| votes::service_of(part.id).is_none()));
+    sent.map(|record| record.data().len()).max().unwrap_or(0)
 }

@@ -24,7 +24,6 @@ use crate::backup::file::{self, Draft};
 use crate::error::{Error, misused};
 use crate::paths::is_same_path;
 use crate::rules::Request;
-use crate::rules::inherited::InheritedArchives;
 use crate::rules::install::Intent;
 use crate::rules::parent::Parent;
 use crate::rules::plan::{Approved, Host, Plan};
@@ -268,14 +267,15 @@ impl Restore<'_> {
         let Approved { header, successor, inherited } = approved;
         let notices = self.site.notices;
         self.end_standbys(successor)?;
-        let left = inherited.held().without(inherited.needed());
+        let archive_size = self.site.config.settings().archive.size;
+        let left = inherited.held().without(&inherited.enclosed(archive_size));
         if !left.is_empty() {
             notices.note(format_args!(
                 "transactions {left} remain only in the old archive, because no registered reader needs them. To keep \
                  them on the new hosts, copy the old archive's files into archive.dir on at least one server"
             ));
         }
-        save(successor, header, Some(inherited), out)
+        save(successor, header, out, |draft| inherited.enclose(draft, archive_size))
     }
 
     /// Installs all servers, which are on this host.
@@ -291,7 +291,7 @@ impl Restore<'_> {
         // The archives come first: once the file exists, a repeat only installs that.
         inherited.give_to(&site.config, ServerSet::all(site.servers()), site.notices)?;
         permissions::make_dir(&dir).map_err(|cause| Error::file("state_dir", &dir, cause))?;
-        save(&successor, &header, None, &file)?;
+        save(&successor, &header, &file, |_| Ok(()))?;
         install.apply(servers, Some(&successor)).map_err(|error| error.advise("Then repeat this command"))
     }
 }
@@ -330,25 +330,18 @@ pub fn begun(instance: Instance, cut: Cut) -> String {
     format!("instance {instance} continues {} after number {}{loss}", cut.parent, cut.order)
 }
 
-/// Writes the file of a successor, and encloses what cursors need of `inherited`.
+/// Writes the file of a successor, and has `enclose` add the archive files.
 fn save(
     successor: &Successor,
     header: &Header,
-    inherited: Option<&InheritedArchives>,
     file: &Path,
+    enclose: impl FnOnce(&mut Draft<'_>) -> std::io::Result<()>,
 ) -> Result<(), Error> {
     let failed = |cause| Error::file("the restore's output file", file, cause);
     let mut draft = Draft::new(file, header).map_err(failed)?;
     for rows in successor.rows() {
         draft.rows(rows).map_err(failed)?;
     }
-    if let Some(inherited) = inherited {
-        inherited.enclose_needed(&mut draft).map_err(|cause| {
-            Error::io(
-                format!("copying the archive files that registered readers still need to {}", file.display()),
-                cause,
-            )
-        })?;
-    }
+    enclose(&mut draft).map_err(|cause| Error::io(format!("copying archive files to {}", file.display()), cause))?;
     draft.finish().map_err(failed)
 }

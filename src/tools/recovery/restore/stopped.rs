@@ -6,14 +6,15 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use ordain_journal::{Dir, JournalError, install, move_aside};
 use ordain_protocol::restore::Successor;
 use ordain_server::config::Config;
 use ordain_server::startup::first_start::Marker;
-use ordain_server::startup::holding::{Holding, Location, retired_path, unfinished, unfinished_path};
+use ordain_server::startup::holding::{
+    Holding, Location, leave_mark, moved_path, retired_path, unfinished, unfinished_path,
+};
 use ordain_server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
 use ordain_types::{Instance, ServerId};
 
@@ -69,13 +70,17 @@ fn lock(config: &Config, id: ServerId) -> Result<InstanceFile, Error> {
     })
 }
 
-/// Creates or removes the file that keeps a replaced server from starting.
-fn update_retired_mark(state_dir: &Path, next: Next<'_>) -> io::Result<()> {
-    let path = retired_path(state_dir);
+/// Creates or removes the file that keeps a replaced server from starting. That of a move has served its purpose.
+fn update_marks(state_dir: &Path, next: Next<'_>) -> io::Result<()> {
     if matches!(next, Next::Replaced(_)) {
-        File::options().append(true).create(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
-        return sync_dir(state_dir);
+        leave_mark(&retired_path(state_dir))?;
+    } else {
+        remove_mark(state_dir, &retired_path(state_dir))?;
     }
+    remove_mark(state_dir, &moved_path(state_dir))
+}
+
+fn remove_mark(state_dir: &Path, path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_dir(state_dir),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -136,12 +141,9 @@ impl<'a> Stopped<'a> {
         let failed = |cause| Error::file("state_dir", dir, cause);
         if let Some(instance) = next.instance() {
             // While this file exists, the server does not start.
-            let unfinished_file = unfinished_path(dir, instance);
-            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-            File::options().append(true).create(true).custom_flags(flags).open(unfinished_file).map_err(failed)?;
-            sync_dir(dir).map_err(failed)?;
+            leave_mark(&unfinished_path(dir, instance)).map_err(failed)?;
         }
-        update_retired_mark(dir, next).map_err(failed)?;
+        update_marks(dir, next).map_err(failed)?;
         let mut moved = Vec::new();
         let lineage = &self.holding.lineage;
         for held in self.holding.journals.iter().filter(|held| held.location != Location::Aside) {

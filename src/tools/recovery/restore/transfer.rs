@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: what is needed is in the directory or the file, whole and synced, or the command fails.
 //! **Why only some archives give more.** Clients wait during a restore, so history that no cursor needs is copied only
-//! from the archives that the operator has given.
+//! from the archives that the operator has given, and from within a successor's file.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -34,12 +34,13 @@ impl InheritedArchives {
         cover(&self.pieces, &self.needed().without(&numbers_in(self.pieces_in(dir))))
     }
 
-    /// Puts the needed files into a successor's file, which is then enough to install it on any host.
-    pub(crate) fn enclose_needed(&self, draft: &mut Draft<'_>) -> io::Result<()> {
+    /// Puts the needed files into a successor's file, which is then enough to install it on any host. Its servers'
+    /// archives have `archive_size` bytes.
+    pub(crate) fn enclose(&self, draft: &mut Draft<'_>, archive_size: u64) -> io::Result<()> {
         let mut memory = Memory::default();
         self.archives.unarchived.write(&mut memory, self.instance, ordain_client::seed())?;
         store_closed_files(&mut memory, &mut |name, bytes| draft.enclose(name, bytes))?;
-        for piece in cover(&self.pieces, self.needed()) {
+        for piece in self.pieces_to_enclose(archive_size) {
             draft.enclose(piece.name, &self.archives.bytes_of(piece)?)?;
         }
         Ok(())
@@ -99,7 +100,8 @@ impl InheritedArchives {
         let dir = config.archive_dir(id);
         let failed = |cause| Error::file("archive.dir", &dir, cause);
         let limit = config.settings().archive.size;
-        let given: Vec<Piece> = self.pieces.iter().filter(|piece| self.archives.is_given(piece)).cloned().collect();
+        let is_given = |piece: &&Piece| self.archives.is_given(piece) || self.archives.is_enclosed(piece);
+        let given: Vec<Piece> = self.pieces.iter().filter(is_given).cloned().collect();
         if given.is_empty() && self.needed().is_empty() {
             return Ok(());
         }

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use ordain_archive::Files;
 use ordain_archive::chain::Piece;
 use ordain_archive::holdings::{Extent, Numbers, Survey};
-use ordain_archive::offline::{History, Rival, numbers_in};
+use ordain_archive::offline::{History, Rival, cover, numbers_in};
 use ordain_archive::rules::held::survey;
-use ordain_archive::{Files, Loose};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::RecoveredState;
 use ordain_types::{Instance, OrderNo};
@@ -75,18 +75,17 @@ impl<F: Files> InheritedArchives<F> {
     /// Sets `needed` and `lacking`: what the ledger's cursors have yet to read from archives, and what no source has.
     ///
     /// Besides the files, there is `archives.unarchived`: transactions that no file had, and that were copied out of
-    /// the ledger before a replay could evict them. Only those that a cursor still needs are kept.
+    /// the ledger before a replay could evict them. Only those that are still of use are kept.
     fn find_needed(&mut self, ledger: &Ledger) -> Result<(), Error> {
         let Some(first_needed) = self.first_needed(ledger) else {
             // No cursor reads from an archive.
-            self.archives.unarchived = Loose::default();
+            self.trim_unarchived(ledger);
             return Ok(());
         };
         // Damaged pieces are dropped first, so that the steps below rely only on what can be read.
         self.verify_from(first_needed)?;
-        self.trim_unarchived(ledger);
-        let needed_in_files = self.held().within(first_needed..=self.cut);
-        self.needed = needed_in_files.with(&self.archives.unarchived.numbers());
+        let needed_unarchived = self.trim_unarchived(ledger);
+        self.needed = self.held().within(first_needed..=self.cut).with(&needed_unarchived);
         // A hole need not matter: it may have had only other participants' transactions. Reading the files shows that.
         let files_have_holes = !self.survey(ledger).unknown.is_empty();
         if files_have_holes {
@@ -132,17 +131,25 @@ impl<F: Files> InheritedArchives<F> {
         Ok(())
     }
 
-    /// Keeps only those unarchived transactions that a cursor still needs from an archive, and that no file holds.
-    fn trim_unarchived(&mut self, ledger: &Ledger) {
+    /// Keeps only those unarchived transactions that no file holds, and that a cursor still needs from an archive. After
+    /// a failover, those that the ledger has evicted stay too, for retries. Returns the numbers that cursors need.
+    fn trim_unarchived(&mut self, ledger: &Ledger) -> Numbers {
         let held = self.held();
         // The key is a participant, or `None` for the cursors that follow the whole order.
         let needed: BTreeMap<_, _> = ledger.sequences_in_archives().collect();
-        let is_needed = |sequence, number| needed.get(&sequence).is_some_and(|numbers| numbers.contains(&number));
-        self.archives.unarchived.retain(|transaction| {
-            let order = transaction.order.get();
-            let has_needed_part = transaction.parts().any(|(id, seq)| is_needed(Some(id), seq.get()));
-            !held.contains(order) && (is_needed(None, order) || has_needed_part)
+        let has_need = |sequence, number| needed.get(&sequence).is_some_and(|numbers| numbers.contains(&number));
+        let is_needed = |transaction: &TransactionView<'_>| {
+            has_need(None, transaction.order.get())
+                || transaction.parts().any(|(id, seq)| has_need(Some(id), seq.get()))
+        };
+        let keeps_evicted = self.archives.has_standby();
+        let unarchived = &mut self.archives.unarchived;
+        unarchived.retain(|transaction| {
+            let is_for_retries = keeps_evicted && transaction.order < ledger.retained_from();
+            !held.contains(transaction.order.get()) && (is_needed(transaction) || is_for_retries)
         });
+        let numbers = unarchived.transactions().filter(is_needed).map(|transaction| transaction.order.get());
+        numbers.map(|order| order..=order).collect()
     }
 
     /// The numbers that cursors need, and that neither `self.archives` nor the ledger has.
@@ -183,6 +190,37 @@ impl<F: Files> InheritedArchives<F> {
     #[must_use]
     pub const fn needed(&self) -> &Numbers {
         &self.needed
+    }
+
+    /// The pieces that a successor's file encloses: those that cursors need, and after a failover also the newest
+    /// others, up to `limit` bytes in all. Without those, a retry would not find its place (R-STANDBY-PLACES).
+    #[must_use]
+    pub fn pieces_to_enclose(&self, limit: u64) -> Vec<&Piece> {
+        let mut chosen = cover(&self.pieces, &self.needed);
+        if !self.archives.has_standby() {
+            return chosen;
+        }
+        let mut bytes: u64 = chosen.iter().map(|piece| piece.size).sum();
+        // The newest come first.
+        for piece in cover(&self.pieces, &self.held().without(&numbers_in(chosen.iter().copied()))) {
+            bytes = bytes.saturating_add(piece.size);
+            if bytes > limit {
+                break;
+            }
+            chosen.push(piece);
+        }
+        chosen
+    }
+
+    #[must_use]
+    pub const fn is_of_standby(&self) -> bool {
+        self.archives.has_standby()
+    }
+
+    /// The numbers that such a file has, in its archive files.
+    #[must_use]
+    pub fn enclosed(&self, limit: u64) -> Numbers {
+        numbers_in(self.pieces_to_enclose(limit)).with(&self.archives.unarchived.numbers())
     }
 
     /// An archive that goes beyond the cut, and its last number.

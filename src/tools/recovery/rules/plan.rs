@@ -70,11 +70,13 @@ impl<F: Files> Plan<F> {
         let mut recovered = sources.recovered;
         assert_eq!(header.parent, recovered.instance());
         check_parent(&recovered, &host.holdings, header.servers.len(), request.confirmed)?;
-        if is_lossless {
-            check_majority(&recovered)?;
+        // R-MOVE: nothing follows the last state before a move, so a backup of it loses nothing.
+        if is_lossless && (recovered.has_majority() || !recovered.is_moved()) {
+            check_majority(&recovered, archives.has_standby())?;
             recovered = recovered.deliver_all();
         }
         recovered.settle_backlogs();
+        recovered.end_move();
         // A roster in a server's archive may have brought such a cursor back during the replay.
         archives.remove_standby_cursors(&mut recovered);
         let inherited = InheritedArchives::of(archives, &recovered, notices)?;
@@ -164,9 +166,16 @@ fn check_confirmed(parent: Instance, confirmed: &[Instance], serves_all_servers:
     Ok(())
 }
 
-fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
+fn check_majority(recovered: &RecoveredState, has_standby: bool) -> Result<(), Error> {
     if recovered.has_majority() {
         return Ok(());
+    }
+    if has_standby && recovered.voters().is_empty() {
+        return Err(refused(
+            "--lossless: this standby does not have the first site's last state. For a planned move, start the \
+             follower, and run `ordain stop --all --standby DIR` first. If the first site is lost, restore without \
+             --lossless",
+        ));
     }
     let servers = recovered.servers();
     let (found, which) = match recovered.voters().len() {

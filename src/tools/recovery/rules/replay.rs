@@ -9,7 +9,7 @@ use ordain_archive::holdings::Numbers;
 use ordain_archive::offline::{History, Lineage, Rival, numbers_in};
 use ordain_archive::{Files, Kind, Loose};
 use ordain_hist::time::rfc3339;
-use ordain_protocol::ledger::Ledger;
+use ordain_protocol::ledger::{Ledger, Record};
 use ordain_protocol::restore::{RecoveredState, Roster};
 use ordain_types::{OrderNo, ParticipantSeq, Timestamp, mutate};
 use ordain_wire::records::Lookup;
@@ -176,6 +176,10 @@ fn replay<F: Files>(
         // A replay adds transactions but no acknowledgements, so backlogs may overflow and drop their oldest
         // transactions. Those that no file has would then be lost.
         archives.unarchived = unarchived(recovered.ledger(), &in_files);
+        if archives.has_standby() {
+            // R-STANDBY-PLACES: a standby's files may begin only after its backup, whose records the replay evicts.
+            add_records(recovered.ledger(), &in_files, &mut archives.unarchived, |_| true);
+        }
     }
     let mut stop = Stop::End;
     let mut visit = |transaction: &TransactionView<'_>| {
@@ -216,7 +220,10 @@ fn unarchived(ledger: &Ledger, in_files: &Numbers) -> Loose {
     let mut loose = Loose::default();
     add_from_backlogs(ledger, in_files, &mut loose);
     // A backlog lacks what was acknowledged while its backup was written. Those records may still be retained.
-    add_needed_records(ledger, in_files, &mut loose);
+    add_records(ledger, in_files, &mut loose, |record| {
+        ledger.is_needed(None, record.order().get())
+            || record.parts().any(|part| ledger.is_needed(Some(part.id), part.seq.get()))
+    });
     loose
 }
 
@@ -242,13 +249,11 @@ fn add_from_backlogs(ledger: &Ledger, in_files: &Numbers, loose: &mut Loose) {
     }
 }
 
-/// Adds the retained records that a cursor needs and no file has.
-fn add_needed_records(ledger: &Ledger, in_files: &Numbers, loose: &mut Loose) {
+/// Adds the retained records that are wanted, and that no file has.
+fn add_records(ledger: &Ledger, in_files: &Numbers, loose: &mut Loose, is_wanted: impl Fn(&Record<'_>) -> bool) {
     let retained = Numbers::from(ledger.retained_from().get()..=ledger.last_order().get());
     for record in retained.without(in_files).ranges().flatten().filter_map(|order| ledger.record(OrderNo::new(order))) {
-        let is_needed = ledger.is_needed(None, record.order().get())
-            || record.parts().any(|part| ledger.is_needed(Some(part.id), part.seq.get()));
-        if is_needed {
+        if is_wanted(&record) {
             record.with_encoded(|transaction| loose.add(transaction, in_files));
         }
     }

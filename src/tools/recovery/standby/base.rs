@@ -82,6 +82,8 @@ impl fmt::Display for Doubt {
 struct Terms {
     quota: u64,
     drop_after: Option<Span>,
+    /// For the cursor of a move, where the order ends. That tells it from an earlier move, which was called off.
+    end_of_order: Option<ParticipantSeq>,
 }
 
 /// All cursors but the follower's own, with the numbers that they have acknowledged.
@@ -92,7 +94,9 @@ impl Cursors {
     pub(super) fn of(states: impl Iterator<Item = BacklogState>, own: CursorId) -> Self {
         let mut cursors = BTreeMap::new();
         for state in states.filter(|state| state.cursor != own) {
-            cursors.insert(state.cursor, (Terms { quota: state.quota, drop_after: state.drop_after }, state.acked));
+            let end_of_order = (state.cursor == CursorId::MOVING).then_some(state.last);
+            let terms = Terms { quota: state.quota, drop_after: state.drop_after, end_of_order };
+            cursors.insert(state.cursor, (terms, state.acked));
         }
         Self(cursors)
     }

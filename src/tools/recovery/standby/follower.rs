@@ -80,6 +80,8 @@ pub struct Follower<H> {
     verifier: Verifier,
     /// There is none until the servers have answered for the first time.
     marker: Option<Marker>,
+    /// This process has found the directory empty, and the standby has not been ready yet.
+    is_first_start: bool,
     /// Backups that are older than the base, or damaged. They go once a restore can do without them.
     outdated: Vec<String>,
     /// The instance in the last listing, and whether there has been one.
@@ -120,9 +122,10 @@ impl<H: Host> Follower<H> {
             host,
             machine: Machine::new(settings, now),
             recorder: Recorder::open(files, settings.file_size(), ordain_client::seed())?,
-            tasks: TaskContext { connector: connector.sharing_cursors(), folder, settings },
+            tasks: TaskContext { connector, folder, settings },
             verifier: Verifier::new(now, settings.verify_every),
             marker,
+            is_first_start: marker.is_none(),
             outdated: Vec::new(),
             listed: None,
             has_answer: false,
@@ -302,6 +305,12 @@ impl<H: Host> Follower<H> {
                 self.newest = Some(feed);
                 return Ok(());
             }
+            // R-STANDBY-ACK: another follower acknowledges on the cursor.
+            Err(SubscriptionError::SharedCursor(cursor)) if self.machine.has_own_cursor() => {
+                return Err(Stop::SharedCursor(cursor.name().to_owned()));
+            }
+            // This follower may have moved the cursor itself, by adding it again.
+            Err(SubscriptionError::SharedCursor(_)) => return Ok(()),
             Err(SubscriptionError::Gone { .. }) => {
                 // The subscription may have moved to a successor on its way, and only that can give a backup.
                 let running = feed.0.position().instance;
@@ -402,9 +411,9 @@ impl<H: Host> Follower<H> {
         let followed = tip.map_or(Instance::NONE, |tip| tip.instance);
         let is_served = self.newest.as_ref().is_some_and(|feed| feed.0.server().is_some());
         match self.machine.begin_inquiry(now, self.recorder.held(), is_served) {
-            Some(Inquiry::List) => {
+            Some(Inquiry::List(scope)) => {
                 self.check_files()?;
-                self.spawn(move |tasks| Done::Listed(tasks.list(tip)))?;
+                self.spawn(move |tasks| Done::Listed(tasks.list(tip, scope)))?;
             }
             Some(Inquiry::Add(options)) => {
                 // The marker comes first: after a crash, the next process must know the cursor as its own.
@@ -510,15 +519,22 @@ impl<H: Host> Follower<H> {
                 let ready = self.machine.on_added(now, &cursor)?;
                 let has_quota = self.tasks.settings.quota.is_some();
                 self.change_marker(|marker| marker.has_quota = has_quota)?;
+                // The subscription would take the cursor's new position for the work of another follower.
+                self.newest = None;
+                self.is_first_start = false;
                 self.host.report(&ready);
             }
             Done::Added(Err(RegistryError::NoArchive)) => {
                 self.machine.on_quota_kept(now);
                 self.host.report(&Event::QuotaStays(self.tasks.settings.cursor));
             }
-            Done::Added(Err(
-                error @ (RegistryError::NoMemory { .. } | RegistryError::TooMany | RegistryError::OrderForbidden),
-            )) => return Err(Stop::Cursor(error)),
+            // Later on, the lack of room is more likely to pass than to be a mistake, and the copying must go on.
+            Done::Added(Err(error @ (RegistryError::NoMemory { .. } | RegistryError::TooMany)))
+                if self.is_first_start =>
+            {
+                return Err(Stop::Cursor(error));
+            }
+            Done::Added(Err(error @ RegistryError::OrderForbidden)) => return Err(Stop::Cursor(error)),
             Done::Added(Err(RegistryError::Gone(_) | RegistryError::QuotaTooSmall { .. })) => {
                 self.machine.on_not_added(
                     "the standby's --quota is too small for the transactions that it or other readers still need"

@@ -69,10 +69,19 @@ impl Settings {
     }
 }
 
-/// All cursors of an instance, behind a barrier.
+/// Which cursors are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Only the follower's. A list of all takes a round trip for every few cursors.
+    Own,
+    All,
+}
+
+/// Cursors of an instance, behind a barrier.
 #[derive(Debug)]
 pub(super) struct Listing {
     pub(super) instance: Instance,
+    pub(super) scope: Scope,
     pub(super) cursors: Vec<BacklogState>,
     /// Why the numbers of the follower's cursor may be of another history than the directory's.
     pub(super) doubt: Option<Doubt>,
@@ -101,7 +110,7 @@ pub(super) enum Break {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Inquiry {
-    List,
+    List(Scope),
     /// Adds the follower's cursor, or gives it its terms.
     Add(CursorOptions),
     /// Finds the order numbers from which the cursors of an earlier process's backup need files.
@@ -178,6 +187,8 @@ pub(super) struct Machine {
     locate_at: LocalTime,
     list_at: LocalTime,
     report_at: LocalTime,
+    /// Until then, a follower that is not ready yet lists only its own cursor.
+    list_all_at: LocalTime,
 }
 
 impl Machine {
@@ -209,6 +220,7 @@ impl Machine {
             list_at: now,
             // The first report would only say that the follower has just started.
             report_at: now.plus(settings.list_every),
+            list_all_at: now.plus(settings.list_every),
         }
     }
 
@@ -222,6 +234,11 @@ impl Machine {
 
     pub(super) const fn base(&self) -> Option<&Base> {
         self.base.as_ref()
+    }
+
+    /// Whether this process has added the cursor, and has found it there ever since.
+    pub(super) fn has_own_cursor(&self) -> bool {
+        self.cursor == Cursor::Own
     }
 
     pub(super) const fn broken(&self) -> Option<Break> {
@@ -467,7 +484,7 @@ impl Machine {
             Inquiry::Add(self.terms().with_after(ParticipantSeq::new(secured)))
         } else if now >= self.list_at {
             self.has_caught_up = false;
-            Inquiry::List
+            Inquiry::List(if self.has_own_cursor() || now >= self.list_all_at { Scope::All } else { Scope::Own })
         } else if self.needed_from().is_none() && now >= self.locate_at {
             Inquiry::Locate(self.base.as_ref()?.needs.clone())
         } else {
@@ -519,11 +536,12 @@ impl Machine {
         self.may_add = self.cursor != Cursor::Own;
         self.list_at = now.plus(if self.may_add { self.settings.retry_pause } else { self.settings.list_every });
 
-        if asked.backups_taken == self.backups_taken {
-            self.compare_cursors(listing);
-        } else {
+        if asked.backups_taken != self.backups_taken {
             // The listing may be older than the new base.
             self.list_at = now;
+        } else if listing.scope == Scope::All {
+            self.compare_cursors(listing);
+            self.list_all_at = now.plus(self.settings.list_every);
         }
         // The reach is from before the barrier, and the last number from behind it, so the lag errs on the high side.
         let lag = match (own, asked.secured) {

@@ -11,6 +11,7 @@
 //! | `verifier` | reads the files again, and so finds damage before a restore does |
 //! | `base` | what the follower remembers of a backup |
 //! | `folder`, `marker` | the directory's backups; the file that makes it a standby's |
+//! | `moving` | a planned move: ends the order, and waits until the directory has all of it |
 //! | `ending` | what a restore does to the directory, and the watch for the first site afterwards |
 //! | `report` | what the follower logs, and why it stops |
 //!
@@ -22,6 +23,7 @@ mod folder;
 mod follower;
 mod machine;
 mod marker;
+mod moving;
 mod report;
 mod tasks;
 mod verifier;
@@ -32,5 +34,6 @@ pub use folder::{Directory, Folder};
 pub use follower::{Follower, Host};
 pub use machine::Settings;
 pub use marker::Marker;
+pub use moving::{Move, MoveError};
 pub use report::{Event, Occasion, Stop};
 pub use verifier::Verification;

@@ -179,6 +179,11 @@ pub enum Stop {
          directory has lost files, remove the cursor with `ordain participant remove all --cursor {name}`"
     )]
     CursorAhead { name: String, acked: u64, newest: u64 },
+    #[error(
+        "another follower is also using the name {0}, so its cursor no longer shows what this directory holds. Stop \
+         the other follower, or give it a name and a directory of its own. Then start this one again"
+    )]
+    SharedCursor(String),
     #[error("this directory belongs to the cursor {0}; use --follow {0}, or choose another directory")]
     OtherName(String),
     #[error(

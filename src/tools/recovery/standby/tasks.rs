@@ -16,7 +16,7 @@ use ordain_wire::records::Lookup;
 
 use super::base::{Base, Doubt, Need, Tip};
 use super::folder::Folder;
-use super::machine::{Listing, Settings};
+use super::machine::{Listing, Scope, Settings};
 use super::report::Stop;
 use super::verifier::Subject;
 use crate::backup::fetch::{Source, explain};
@@ -61,14 +61,17 @@ impl TaskContext {
     }
 
     /// Lists the cursors. `tip` is the directory's newest transaction, if it has any.
-    pub(super) fn list(&self, tip: Option<Tip>) -> Result<Listing, RegistryError> {
+    pub(super) fn list(&self, tip: Option<Tip>, scope: Scope) -> Result<Listing, RegistryError> {
         let mut registry = Registry::from(self.reader(tip.map_or(Instance::NONE, |tip| tip.instance))?);
-        let cursors = registry.cursors_with_votes()?;
+        let cursors = match scope {
+            Scope::Own => Vec::from_iter(registry.cursor(self.settings.cursor)?),
+            Scope::All => registry.cursors_with_votes()?,
+        };
         // Only the follower's own cursor yields a lag. The check comes second, so that it covers a rollback between
         // them.
         let has_own = cursors.iter().any(|state| state.cursor == self.settings.cursor);
         let doubt = tip.filter(|_| has_own).and_then(|tip| self.confirm(tip).err());
-        Ok(Listing { instance: registry.instance(), cursors, doubt })
+        Ok(Listing { instance: registry.instance(), scope, cursors, doubt })
     }
 
     /// R-STANDBY-CONFIRM: each attempt lies between two checks of the history, since the request has only a bare
@@ -115,8 +118,7 @@ impl TaskContext {
     fn withdraw(&self, lost: Tip) -> Result<(), RegistryError> {
         let own = self.settings.cursor;
         let mut registry = Registry::from(self.reader(lost.instance)?);
-        let cursors = registry.cursors_with_votes()?;
-        if cursors.iter().any(|state| state.cursor == own && state.acked.get() == lost.order) {
+        if registry.cursor(own)?.is_some_and(|state| state.acked.get() == lost.order) {
             registry.remove_cursor(own)?;
         }
         Ok(())
@@ -256,37 +258,34 @@ enum LowestOrder {
 fn find_lowest(mut reader: Reader, needs: &[Need]) -> Result<LowestOrder, QueryError> {
     let mut orders = Vec::new();
     let mut is_any_gone = false;
+    // The needs whose order numbers are not known yet, each with the number in its sequence to ask for next.
+    let mut open = Vec::new();
     for need in needs {
-        match find_order(&mut reader, need)? {
-            LowestOrder::Exact(order) => orders.extend(order),
-            LowestOrder::Gone(order) => {
+        match need.participant {
+            Some(participant) => open.push((need, participant, need.seq)),
+            None => orders.push(need.seq),
+        }
+    }
+    while !open.is_empty() {
+        let lookups: Vec<_> =
+            open.iter().map(|(_, id, seq)| Lookup::Participant(*id, ParticipantSeq::new(*seq))).collect();
+        let firsts = reader.firsts(&lookups)?;
+        for ((need, participant, seq), (page, record)) in std::mem::take(&mut open).into_iter().zip(firsts) {
+            if record.is_none() && page.next > seq {
+                // This page only says which numbers are gone.
+                open.push((need, participant, page.next));
+            } else if page.from.max(seq) > need.seq {
                 is_any_gone = true;
-                orders.extend(order);
+                orders.extend(record.map(|record| record.order.get()));
+            } else if let Some(needed) = record.filter(|record| record.ts <= need.as_of) {
+                orders.push(needed.order.get());
+            } else {
+                return Ok(LowestOrder::Unknown);
             }
-            LowestOrder::Unknown => return Ok(LowestOrder::Unknown),
         }
     }
     let lowest = orders.into_iter().min();
     Ok(if is_any_gone { LowestOrder::Gone(lowest) } else { LowestOrder::Exact(lowest) })
-}
-
-fn find_order(reader: &mut Reader, need: &Need) -> Result<LowestOrder, QueryError> {
-    let Some(participant) = need.participant else { return Ok(LowestOrder::Exact(Some(need.seq))) };
-    let mut records = Vec::new();
-    let mut seq = need.seq;
-    let page = loop {
-        let page = reader.page(Lookup::Participant(participant, ParticipantSeq::new(seq)), 1, &mut records)?;
-        // A page may only say which numbers are gone.
-        if !records.is_empty() || page.next <= seq {
-            break page;
-        }
-        seq = page.next;
-    };
-    if page.from.max(seq) > need.seq {
-        return Ok(LowestOrder::Gone(records.first().map(|record| record.order.get())));
-    }
-    let needed = records.first().filter(|record| record.ts <= need.as_of);
-    Ok(needed.map_or(LowestOrder::Unknown, |record| LowestOrder::Exact(Some(record.order.get()))))
 }
 
 /// The file of a backup that is being fetched.

@@ -132,6 +132,7 @@ pub(crate) struct Data {
     is_archiving: bool,
     pub(crate) has_long_data: bool,
     pub(super) keeps_senders_apart: bool,
+    shares_buffers: bool,
     /// The timestamp of the last entry that has shown service, and the outages so far.
     served_at: u64,
     paused: u64,
@@ -209,6 +210,49 @@ impl Data {
         let free = limit.saturating_sub(self.registered.values().map(|it| it.quota).sum());
         let share = if is_archiving { free / (16 + self.registered.len() as u64) } else { limit / 16 };
         (share / CELL * CELL).max(QUOTA_MIN)
+    }
+
+    /// R-BUFFER: what each of the other backlogs can give to a registration.
+    fn donors_for(&self, taker: Option<u32>) -> Vec<(u64, Option<u32>)> {
+        let [_, limit] = self.limits.unwrap_or(LEAST);
+        let mut donors = Vec::new();
+        for (id, donor) in &self.registered {
+            if self.shares_buffers && self.is_archiving && !donor.is_capped && *id != taker {
+                let least = if id.is_none() { QUOTA_MIN.max(limit / 32 / CELL * CELL) } else { QUOTA_MIN };
+                donors.push((donor.quota.saturating_sub(least.max(donor.used)), *id));
+            }
+        }
+        donors
+    }
+
+    /// The quota of a new backlog for which none is asked. That of the whole order gets 1/32 of the limit if it can.
+    fn first_quota(&self, participant: Option<u32>) -> u64 {
+        let usual = self.usual_quota(self.is_archiving);
+        if participant.is_some() || !self.shares_buffers || !self.is_archiving {
+            return usual;
+        }
+        let [_, limit] = self.limits.unwrap_or(LEAST);
+        let spare: u64 = self.donors_for(None).iter().map(|(spare, _)| spare).sum();
+        let available = (limit + spare).saturating_sub(self.registered.values().map(|it| it.quota).sum());
+        usual.max(available.min(limit / 32 / CELL * CELL))
+    }
+
+    /// Takes bytes from the donors that can give the most, for the entry at `position`.
+    fn take_from(&mut self, mut donors: Vec<(u64, Option<u32>)>, mut missing: u64, position: u64) {
+        donors.sort_unstable();
+        while missing > 0 {
+            let (spare, id) = donors.pop().expect("they have enough together");
+            let given = spare.min(missing);
+            self.resize(id, self.registered[&id].quota - given, position);
+            missing -= given;
+        }
+    }
+
+    fn resize(&mut self, participant: Option<u32>, quota: u64, position: u64) {
+        let resized = self.registered.get_mut(&participant).expect("it is registered");
+        resized.quota = quota;
+        resized.changed_at = position;
+        resized.full_since = None;
     }
 }
 
@@ -387,6 +431,7 @@ impl Model {
         let requires = |feature| ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(feature));
         let data = &mut self.data;
         data.keeps_senders_apart |= requires(Features::LATEST);
+        data.shares_buffers |= requires(Features::LATEST);
         let extends = requires(Features::ARCHIVE_FORMAT);
         if !extends || data.is_extended {
             return;
@@ -530,7 +575,7 @@ impl Model {
         let position = self.delivered;
         let held = self.data.registered.get(&participant).copied();
         let [_, limit] = self.data.limits.unwrap_or(LEAST);
-        let default_quota = held.map_or(self.data.usual_quota(self.data.is_archiving), |held| held.quota);
+        let default_quota = held.map_or(self.data.first_quota(participant), |held| held.quota);
         // A new backlog counts as changed at the last removal, so that a late duplicate does not undo that.
         let before = held.unwrap_or(Registered {
             added_at: position,
@@ -545,7 +590,9 @@ impl Model {
         };
         let other_quotas = self.data.registered.values().map(|other| other.quota).sum::<u64>() - before.quota;
         // A quota must cover what is used. Only one that grows is checked against the limit for all backlogs.
-        let fits = quota >= before.used.max(QUOTA_MIN) && (quota <= before.quota || other_quotas + quota <= limit);
+        let missing = if quota > before.quota { (other_quotas + quota).saturating_sub(limit) } else { 0 };
+        let donors = self.data.donors_for(participant);
+        let fits = quota >= before.used.max(QUOTA_MIN) && missing <= donors.iter().map(|(spare, _)| spare).sum();
         let drop_after = drop_after.unwrap_or(old_cursor.map_or(0, |old_cursor| old_cursor.drop_after));
         let has_same_quota = quota == before.quota && is_capped == before.is_capped;
         let changes_nothing =
@@ -590,6 +637,7 @@ impl Model {
             is_capped,
             ..before
         };
+        self.data.take_from(donors, missing, position);
         self.data.cursors.insert(id, cursor);
         self.data.registered.insert(participant, registered);
         self.tally.registrations += 1;
@@ -675,7 +723,7 @@ impl Model {
         let wanted = twice.next_power_of_two().min(136 << 10);
         let [_, limit] = data.limits.unwrap_or(LEAST);
         let free = limit.saturating_sub(data.registered.values().map(|it| it.quota).sum());
-        let mut missing = (wanted - held.quota).saturating_sub(free);
+        let missing = (wanted - held.quota).saturating_sub(free);
 
         let mut surplus = 0;
         let mut donors = Vec::new();
@@ -692,20 +740,8 @@ impl Model {
             return Err(if_full);
         }
 
-        donors.sort_unstable();
-        let mut quotas = vec![(participant, wanted)];
-        while missing > 0 {
-            let (spare, id) = donors.pop().expect("they have enough together");
-            let given = spare.min(missing);
-            quotas.push((id, data.registered[&id].quota - given));
-            missing -= given;
-        }
-        for (id, quota) in quotas {
-            let resized = data.registered.get_mut(&id).expect("it is registered");
-            resized.quota = quota;
-            resized.changed_at = self.delivered;
-            resized.full_since = None;
-        }
+        data.take_from(donors, missing, self.delivered);
+        data.resize(participant, wanted, self.delivered);
         Ok(())
     }
 

@@ -27,10 +27,11 @@ pub(super) enum Tried {
     FailoverWithLoss,
     ReaderAtFailover,
     SuccessorStarted,
+    Move,
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 24] = [
+const ROWS: [(Tried, &str, u64); 25] = [
     (Tried::Check, "restores_checked", 4_000),
     (Tried::CheckWithNeeds, "restores_with_needs", 2_000),
     (Tried::Crash, "crashes", 700),
@@ -56,6 +57,7 @@ const ROWS: [(Tried, &str, u64); 24] = [
     (Tried::FailoverWithLoss, "failovers_with_a_loss", 120),
     (Tried::ReaderAtFailover, "readers_at_a_failover", 110),
     (Tried::SuccessorStarted, "successors_started", 35),
+    (Tried::Move, "planned_moves", 20),
 ];
 
 /// What has happened in schedules of a standby.

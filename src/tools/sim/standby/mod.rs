@@ -10,7 +10,7 @@
 //! | `site` | the same second site, for the schedules of services |
 //! | `tests` | a script for each rule, which fails without it |
 //!
-//! The crate's head lists the invariants I60 to I65.
+//! The crate's head lists the invariants I60 to I66.
 //! Once the faults end, the standby must catch up, or say why it cannot.
 //! **Not here**: the lock of the directory, keys, signals and damaged disks (`tests/system/recovery/follower.rs`).
 mod check;

@@ -1,9 +1,14 @@
 //! What happens in a schedule: faults at both sites for a while, and then one of the endings.
+use std::cell::Cell;
+use std::rc::Rc;
+
 use ordain_journal::memory::Memory as JournalDisk;
+use ordain_os::poll;
 use ordain_protocol::ledger::Ledger;
 use ordain_recovery::rules::Request;
-use ordain_recovery::standby::{Marker, Stop};
-use ordain_types::ServerSet;
+use ordain_recovery::rules::plan::Plan;
+use ordain_recovery::standby::{Marker, Move, Stop};
+use ordain_types::{ServerSet, Span};
 use ordain_wire::data::cursor::CursorId;
 
 use super::check::unmet_needs;
@@ -19,7 +24,7 @@ use crate::operator::{Install, Restore, Restored, StateDir};
 
 /// The disks of the first site at one moment.
 pub(super) struct Snapshot {
-    journals: Vec<JournalDisk>,
+    pub(super) journals: Vec<JournalDisk>,
     archives: Vec<ordain_archive::Memory>,
     /// How many transactions had been delivered. The journals may have more.
     delivered: usize,
@@ -50,6 +55,7 @@ impl World {
         match self.plan.ending {
             Ending::CatchUp => self.catch_up()?,
             Ending::Failover => self.fail_over_at_some_moment()?,
+            Ending::Move => self.move_at_some_moment()?,
             ending => {
                 let snapshot = self.snapshot()?;
                 self.add_load();
@@ -364,6 +370,59 @@ impl World {
             self.coverage.count(Tried::ReaderAtFailover);
         }
         Ok(Some(file))
+    }
+
+    /// A planned move under load, during which the follower may fail once more.
+    fn move_at_some_moment(&mut self) -> Result<(), Broken> {
+        self.catch_up()?;
+        self.add_load();
+        let last = self.begin_move();
+        self.pause(20 * MS)?;
+        if self.rng.bool() {
+            self.crash_follower()?;
+        }
+        let file = self.finish_move(&last)?;
+        if self.rng.bool() {
+            self.start_successor(&file)?;
+        }
+        Ok(())
+    }
+
+    /// Starts the operator's command, which is repeated until it succeeds. The result then has the last order number.
+    pub(super) fn begin_move(&mut self) -> Rc<Cell<Option<u64>>> {
+        self.note("a move begins");
+        let last = Rc::new(Cell::new(None));
+        let result = Rc::clone(&last);
+        let folder = self.disk.folder.clone();
+        self.add_program("local", move |connector| {
+            while result.get().is_none() && poll::pause(Span::millis(10)).is_ok() {
+                result.set(Move::prepare(connector, &folder).and_then(Move::finish).ok());
+            }
+        });
+        last
+    }
+
+    /// I66: waits for that command, and restores the directory after a power cut.
+    pub(super) fn finish_move(&mut self, last: &Cell<Option<u64>>) -> Result<Restored, Broken> {
+        self.work_until("the move", |world| world.tend_follower().map(|()| last.get().is_some()))?;
+        self.cut_power()?;
+        self.add_sender(2);
+        self.run_for(20 * MS)?;
+        let plan = self.plan_without_loss().map_err(|refusal| needless(&refusal))?;
+        let cut = plan.recovered.ledger().last_order().get();
+        let ordered = self.ordered();
+        hold!(cut == ordered && last.get() == Some(cut), "I66", "a move ends at {cut}, but {ordered} are ordered");
+        hold!(unmet_needs(&plan, &self.cluster.order).is_empty(), "I66", "a move loses what a cursor needs");
+        let file = restore::execute(&self.disk, plan).map_err(|refusal| needless(&refusal))?;
+        hold!(!file.successor.ledger().is_moving(), "I66", "the successor is still moving");
+        self.promises.ended_at = Some(cut);
+        self.coverage.count(Tried::Move);
+        Ok(file)
+    }
+
+    pub(super) fn plan_without_loss(&mut self) -> Result<Plan<ordain_archive::Memory>, ordain_recovery::Error> {
+        let request = Request { is_lossless: true, ..Request::default() };
+        restore::plan_for(request, &self.disk, &self.addresses(), &mut self.rng.fork())
     }
 
     /// I63: the link returns, and the follower is started again, perhaps after a power cut.

@@ -18,6 +18,8 @@ pub(super) enum Ending {
     CatchUp,
     /// The sites are split, the second takes over, and the link returns.
     Failover,
+    /// A planned move to the standby.
+    Move,
     /// The first site returns to earlier disks, under the same instance.
     Rollback,
     /// The first site is restored there, from a backup or from all journals.
@@ -71,7 +73,8 @@ impl Plan {
 
     pub(super) fn draw(rng: &mut fastrand::Rng) -> Self {
         let ending = match rng.u32(0..12) {
-            0..3 => Ending::CatchUp,
+            0..2 => Ending::CatchUp,
+            2 => Ending::Move,
             3..9 => Ending::Failover,
             9 => Ending::Rollback,
             10 => Ending::Restore,

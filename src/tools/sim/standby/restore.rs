@@ -37,6 +37,16 @@ pub(super) fn read_backup(folder: &MemoryFolder, name: &str) -> Result<(Header, 
 
 /// What a restore would make of the directory, for a successor at these addresses. It changes nothing.
 pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng) -> Result<Plan<Memory>, Error> {
+    plan_for(Request::default(), disk, servers, rng)
+}
+
+/// The same with the operator's options.
+pub(super) fn plan_for(
+    request: Request<'_>,
+    disk: &Disk,
+    servers: &[SocketAddr],
+    rng: &mut fastrand::Rng,
+) -> Result<Plan<Memory>, Error> {
     let instance = Instance::new(rng.u64(1..));
     simulated::Host { seed: rng.u64(..), ..simulated::Host::default() }.run(|| {
         let dir = disk.folder.path();
@@ -44,7 +54,7 @@ pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng)
         archives.add_disk(dir, disk.files.clone(), Origin::Given)?;
         let standby = standby_on(disk)?;
         archives.note_standby(dir, standby.marker.cursor, NOTICES)?;
-        let request = standby.request(Request::default(), NOTICES);
+        let request = standby.request(request, NOTICES);
 
         // The follower fixes any damage before the next check, so each backup that has its name must be sound.
         let mut backups = Vec::new();
@@ -66,7 +76,7 @@ pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng)
         let parent = Parent::at_cut(sources, archives, Some(&choice), request, NOTICES)?;
         let confirmed = [parent.sources.recovered.instance()];
         // The checks judge a gap themselves, since only a standby that has been ready must have none (I61).
-        let request = Request { confirmed: &confirmed, allows_gaps: true, ..request };
+        let request = Request { confirmed: &confirmed, allows_gaps: !request.is_lossless, ..request };
 
         let header = Header { instance, parent: confirmed[0], servers: servers.to_vec(), ..Header::default() };
         let host =

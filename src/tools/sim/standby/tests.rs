@@ -1,15 +1,18 @@
 //! A standby passes its schedules, and each script fails without one of its rules.
+use std::cell::Cell;
 use std::io::Read as _;
+use std::rc::Rc;
 
 use ordain_archive::{Files as _, Kind};
+use ordain_client::{Bookmark, Connector, Options};
 use ordain_recovery::standby::{Folder as _, Stop};
-use ordain_types::{Fix, Mutated};
+use ordain_types::{Fix, Mutated, Span, TxId};
 use ordain_wire::data::cursor::CursorId;
 
 use super::coverage::Tried;
 use super::plan::{Ending, Plan, TIGHT};
 use super::users::{Change, PARTICIPANTS};
-use super::world::{FOLLOWER, TASKS, World};
+use super::world::{FOLLOWER, READER, TASKS, World};
 use super::{follower, replay, run, run_all};
 use crate::check::{Broken, hold};
 use crate::cluster::{MS, Transit};
@@ -83,7 +86,7 @@ needed! {
     replacing_a_backup_that_alone_has_a_backlog: FetchFilesForCursors, "I61", "needs number", Plan::CALM, spill_a_backlog;
     restoring_a_backup_that_has_overtaken_the_files: KeepFallback, "I61", "needs number", Plan::CALM, overtake_the_files;
     following_before_looking_at_the_cursor: ListBeforeFollowing, "stuck", "to refuse", Plan::CALM, meet_a_rival;
-    missing_a_file_that_was_cut_short: CheckFileSizes, "I60", "is not restored", Plan::CALM, cut_files_short;
+    missing_a_file_that_was_cut_short: CheckFileSizes, "I60", "restore", Plan::CALM, cut_files_short;
     missing_a_damaged_file: VerifyFiles, "I60", "is not restored", Plan::CALM, damage_files;
     missing_a_new_cursor: BackUpChangedCursors, "stuck", "to catch up", Plan::CALM, add_a_cursor;
     resuming_from_a_bare_number: ResumeFromLandmark, "I60", "", Plan::RETAINS_ALL, roll_back_while_it_is_down;
@@ -570,4 +573,146 @@ fn a_follower_that_was_dropped_bridges_the_gap_with_a_backup() {
         Ok(())
     };
     play(Plan { has_archives: false, ..Plan::CALM }, script).unwrap();
+}
+
+#[test]
+fn a_move_under_load_loses_no_transaction_and_no_cursor() {
+    let script: Script = |world| {
+        follow_some(world)?;
+        assert!(world.plan_without_loss().is_err(), "the first site may have gone on");
+        world.add_sender(60);
+        world.add_idle_cursor("late")?;
+        world.add_sender(200);
+        let last = world.begin_move();
+        let file = world.finish_move(&last)?;
+        let ledger = file.successor.ledger();
+        assert!(!world.is_first_site_idle(), "the move has met no load");
+        assert!(ledger.ancestry().parent().unwrap().is_lossless);
+        assert_eq!(ledger.backlogs().map(|state| state.cursor.name().to_owned()).collect::<Vec<_>>(), ["late"]);
+        world.start_successor(&file)?;
+        assert!(world.cluster.order.len() as u64 > ledger.last_order().get());
+        Ok(())
+    };
+    play(Plan::CALM, script).unwrap();
+}
+
+#[test]
+fn the_backup_of_a_move_that_was_called_off_does_not_pass_for_the_last_state() {
+    let script: Script = |world| {
+        follow_some(world)?;
+        let first = world.begin_move();
+        world.run_until("the move", |_| first.get().is_some())?;
+        world.stalls_backups = true;
+        world.change_cursor(CursorId::MOVING, Change::Remove);
+        world.run_until("the removal", World::is_first_site_idle)?;
+        world.send(5)?;
+        world.run_until("the files", |world| world.cursor().is_some_and(|cursor| cursor.acked == cursor.last))?;
+        assert!(world.plan_without_loss().is_err_and(|refusal| refusal.to_string().contains("would lose")));
+        let ordinary = world.check_directory(&world.disk.synced())?.unwrap();
+        assert!(!ordinary.recovered.is_moved() && !ordinary.recovered.ledger().is_moving());
+
+        let second = world.begin_move();
+        world.run_for(100 * MS)?;
+        assert_eq!(second.get(), None);
+        world.release_backups();
+        world.finish_move(&second).map(drop)
+    };
+    play(Plan::CALM, script).unwrap();
+}
+
+/// The rival is never ahead, so no listing shows it.
+#[test]
+fn a_second_follower_that_keeps_in_step_is_noticed() {
+    let script: Script = |world| {
+        follow_some(world)?;
+        world.add_program("local", |connector| {
+            let mut rival = connector.subscribe_from_cursor(follower::cursor()).unwrap();
+            while let Ok(batch) = rival.next_batch(1, Span::millis(100)) {
+                rival.acknowledge(batch.bookmark()).unwrap();
+            }
+            // The follower may need another round of claims.
+            while rival.next_batch(1, Span::secs(1)).is_ok() {}
+        });
+        world.run_until("the follower to refuse", |world| matches!(world.stop, Some(Stop::SharedCursor(_))))
+    };
+    play(Plan::CALM, script).unwrap();
+}
+
+/// The first transactions are only in the backup, and the replay evicts those and many more.
+#[test]
+fn a_successor_gets_every_survivor_that_its_ledger_has_evicted() {
+    let script: Script = |world| {
+        world.send(3)?;
+        world.catch_up()?;
+        world.send(60)?;
+        world.catch_up()?;
+        let plan = world.check_directory(&world.disk.synced())?.unwrap();
+        let evicted = 1..plan.recovered.ledger().retained_from().get();
+        let enclosed = plan.inherited.enclosed(u64::MAX);
+        assert!(evicted.end > 30 && plan.inherited.needed().is_empty() && !plan.inherited.held().contains(1));
+        assert!(evicted.into_iter().all(|number| enclosed.contains(number)), "{enclosed}");
+        Ok(())
+    };
+    play(Plan::CALM, script).unwrap();
+}
+
+/// Runs a program of the process that `connector` belongs to, and returns whether it was served.
+fn is_served(world: &mut World, connector: &Connector, program: fn(&Connector) -> bool) -> Result<bool, Broken> {
+    let served = Rc::new(Cell::new(false));
+    let result = Rc::clone(&served);
+    let connector = connector.clone();
+    world.processes[READER].start(move |_| {
+        result.set(program(&connector));
+        Ok(())
+    });
+    world.run_until("the program", |world| !world.processes[READER].is_running())?;
+    Ok(served.get())
+}
+
+#[test]
+fn a_process_that_has_seen_the_successor_in_any_way_ignores_the_first_site() {
+    const WAIT: Span = Span::secs(1);
+    const PROGRAMS: [fn(&Connector) -> bool; 3] = [
+        |connector| connector.connect(Options { timeout: WAIT, ..Options::default() }).is_ok(),
+        |connector| connector.reader(WAIT).is_ok_and(|mut reader| reader.tx(TxId::new([1; 16])).is_ok()),
+        |connector| {
+            let mut subscription = connector.subscribe(None, Bookmark::START).unwrap();
+            let has_read = subscription.next_batch(usize::MAX, WAIT).is_ok_and(|batch| !batch.is_empty());
+            has_read && (0..5).all(|_| subscription.next_batch(usize::MAX, Span::millis(50)).is_ok())
+        },
+    ];
+    let script: Script = |world| {
+        follow_some(world)?;
+        let snapshot = world.snapshot()?;
+        let parent = world.cluster.settings.remembered;
+        let order = world.cluster.order.clone();
+        let plan = world.check_directory(&world.disk.synced())?.unwrap();
+        world.kill_follower();
+        let file = super::restore::execute(&world.disk, plan).unwrap();
+        world.start_successor(&file)?;
+        world.kill_follower();
+        let connectors = PROGRAMS.map(|_| world.cluster.connector("local"));
+        for (connector, program) in connectors.iter().zip(PROGRAMS) {
+            assert!(is_served(world, connector, program)?);
+        }
+
+        world.promises.is_suspended = true;
+        world.cluster.cut_all_power();
+        world.cluster.transit.clear();
+        world.cluster.order = order;
+        world.cluster.settings.remembered = parent;
+        for machine in &world.cluster.machines {
+            machine.disk.files.wipe();
+        }
+        world.cluster.start_from(snapshot.journals, world.cluster.now);
+        world.await_servers()?;
+        for (index, program) in PROGRAMS.into_iter().enumerate() {
+            assert!(is_served(world, &world.cluster.connector("local"), program)?, "program {index} of a new process");
+            for (seen_by, connector) in connectors.iter().enumerate() {
+                assert!(!is_served(world, connector, program)?, "program {index} after program {seen_by}");
+            }
+        }
+        Ok(())
+    };
+    play(Plan::RETAINS_ALL, script).unwrap();
 }

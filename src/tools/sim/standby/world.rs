@@ -130,7 +130,7 @@ impl World {
     }
 
     /// Starts a program at the first site.
-    fn add_program(&mut self, principal: &str, program: impl FnOnce(&Connector) + 'static) {
+    pub(super) fn add_program(&mut self, principal: &str, program: impl FnOnce(&Connector) + 'static) {
         let idle = (FIRST_SITE..self.processes.len()).find(|user| !self.processes[*user].is_running());
         let user = idle.unwrap_or(self.processes.len());
         if idle.is_none() {

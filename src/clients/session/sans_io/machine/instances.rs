@@ -29,6 +29,27 @@ impl Machine {
         self.reports.other_instances(self.instance).filter(|_| self.instance != Instance::NONE)
     }
 
+    /// Whether this server's address leads to another instance than the client's, or to one that is over.
+    #[must_use]
+    pub fn is_foreign(&self, server: ServerId) -> bool {
+        self.superseded.contains(server) || self.other_instances().any(|(other, _)| other == server)
+    }
+
+    /// The instances that the client's own continues.
+    #[must_use]
+    pub const fn ancestry(&self) -> &Ancestry {
+        &self.ancestry
+    }
+
+    /// Makes the client ignore an instance that is over, and that is not its own.
+    pub fn retire(&mut self, instance: Instance) {
+        if self.retired.len() == RETIRED_MAX {
+            self.retired.pop_front();
+        }
+        self.retired.push_back(instance);
+        self.reports.forget(instance);
+    }
+
     /// Why the responding servers have opened no session.
     #[must_use]
     pub fn no_session(&self) -> Option<RefusalDetails> {
@@ -57,8 +78,10 @@ impl Machine {
         }
         // The client never goes back to an instance that is over.
         if self.retired.contains(&envelope.instance) || self.ancestry.has(envelope.instance) {
+            self.superseded.insert(server);
             return Messages::Drop;
         }
+        self.superseded.remove(server);
         let has_instance = self.instance != Instance::NONE;
         // A datagram that is about none of the client's sessions or OPENs may be a replay.
         let is_ours = messages().any(|(session, message)| self.concerns(session, &message));
@@ -129,10 +152,7 @@ impl Machine {
         if from == Instance::NONE {
             return;
         }
-        if self.retired.len() == RETIRED_MAX {
-            self.retired.pop_front();
-        }
-        self.retired.push_back(from);
+        self.retire(from);
         if ancestry.has(from) {
             // A successor has the sessions and the numbers, so the requests stay in flight.
             return;

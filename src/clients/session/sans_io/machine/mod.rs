@@ -92,6 +92,8 @@ pub struct Machine {
     reports: InstanceReports,
     retired: VecDeque<Instance>,
     ancestry: Ancestry,
+    /// The servers whose last datagram was of an instance that is over.
+    superseded: ServerSet,
     /// The last token from before a loss that the program has not accepted yet.
     before_loss: Option<RetryToken>,
     /// Whether requests that were never sent also end with the history in which they were submitted.
@@ -190,6 +192,7 @@ impl Machine {
             instance: config.instance,
             reports: InstanceReports::new(config.servers),
             retired: VecDeque::with_capacity(RETIRED_MAX),
+            superseded: ServerSet::EMPTY,
             ancestry: Ancestry::default(),
             before_loss: None,
             ties_unsent: false,
@@ -335,6 +338,7 @@ impl Machine {
         // That may have changed the client's instance.
         if envelope.instance == self.instance && self.instance != Instance::NONE {
             self.reports.record(server, self.instance);
+            self.superseded.remove(server);
         }
         self.on_envelope(now, server, datagram);
         // A HISTORY counts only together with the OPENED that follows it.

@@ -5,19 +5,17 @@
 //! **Why on demand.** Default quotas shrink as participants register, so that there is space for many, and most
 //! participants never get a long transaction.
 //! **Invariant**: growth never takes the sum of the quotas beyond `ledger.backlog`. What is not free comes from the
-//! unused space of other buffers.
+//! unused space of other buffers (`buffers`).
 
 use ordain_types::{Cause, NodeId, Participants, mutate};
-use ordain_wire::command::{QUOTA_FOR_ANY_DATA, QUOTA_MIN};
+use ordain_wire::command::QUOTA_FOR_ANY_DATA;
 use ordain_wire::snapshot::CELL;
 use ordain_wire::transaction::LONG_TRANSACTION_MAX;
 
 use crate::data::backlog::{Backlog, cells_of, narrow};
 use crate::data::limits::DataLimits;
-use crate::data::state::DataState;
 use crate::state::Ledger;
 
-const LEAST_CELLS: u64 = (QUOTA_MIN / CELL) as u64;
 const CELLS_FOR_ANY_DATA: u64 = (QUOTA_FOR_ANY_DATA / CELL) as u64;
 
 const _: () = assert!(2 * cells_of(LONG_TRANSACTION_MAX) <= CELLS_FOR_ANY_DATA, "half of it takes any transaction");
@@ -37,6 +35,8 @@ struct Demand<'a> {
     participants: Participants<'a>,
     /// The size of the transaction.
     cells: u64,
+    /// The quota that a buffer keeps if it does not get the transaction.
+    least_buffer: u64,
 }
 
 impl Demand<'_> {
@@ -51,30 +51,12 @@ impl Demand<'_> {
             Some(id) => self.participants.iter().any(|named| named == id),
             None => true,
         };
-        if gets_transaction { self.quota() } else { LEAST_CELLS }
+        if gets_transaction { self.quota() } else { self.least_buffer }
     }
 
     /// The cells that a backlog could give if it were empty.
     fn surplus_of(self, backlog: &Backlog) -> u64 {
         backlog.row.quota.saturating_sub(self.least_quota_of(backlog))
-    }
-
-    /// The cells that it can give now.
-    fn spare_of(self, backlog: &Backlog) -> u64 {
-        self.surplus_of(backlog).min(backlog.row.quota - backlog.used())
-    }
-}
-
-impl DataState {
-    /// Whether a backlog's size is the ledger's to change, because it limits no sender and counts in `ledger.backlog`.
-    fn is_resizable(&self, backlog: &Backlog) -> bool {
-        self.is_archived(backlog) && !self.is_reserved_for_votes(backlog.row.participant())
-    }
-
-    /// The resizable backlog with the most cells to spare, and their number.
-    fn best_donor(&self, demand: Demand<'_>) -> Option<(u64, Option<NodeId>)> {
-        let donors = self.backlogs.all().iter().filter(|backlog| self.is_resizable(backlog));
-        donors.map(|backlog| (demand.spare_of(backlog), backlog.row.participant())).max()
     }
 }
 
@@ -83,7 +65,7 @@ impl Ledger {
     #[inline(never)]
     pub(super) fn fit_backlogs(&mut self, participants: Participants<'_>, cells: u64) -> Result<(), Cause> {
         mutate!(DropForOversized in self.data.backlogs.mutation => return Ok(()));
-        let demand = Demand { participants, cells };
+        let demand = Demand { participants, cells, least_buffer: self.data.least_buffer() };
         for (id, index) in participants.iter().zip(0..u8::MAX) {
             self.fit_backlog(Some(id), demand).map_err(|misfit| match misfit {
                 Misfit::ForGood => Cause::QuotaTooSmall(index),
@@ -103,37 +85,26 @@ impl Ledger {
             return Ok(());
         }
         mutate!(KeepSmallBuffers in data.backlogs.mutation => return Err(Misfit::ForGood));
-        if !data.is_resizable(backlog) {
+        if !data.is_buffer(backlog) {
             return Err(Misfit::ForGood);
         }
 
         let limit = (data.limits.unwrap_or(DataLimits::LEAST).backlog / CELL) as u64;
         let free = limit.saturating_sub(data.pool_of(None).quotas);
-        let mut missing = (demand.quota() - backlog.row.quota).saturating_sub(free);
-        mutate!(GrowBeyondLimit in data.backlogs.mutation => missing = 0);
-        let donors = || data.backlogs.all().iter().filter(|backlog| data.is_resizable(backlog));
-        if donors().map(|donor| demand.surplus_of(donor)).sum::<u64>() < missing {
+        let missing = (demand.quota() - backlog.row.quota).saturating_sub(free);
+        mutate!(GrowBeyondLimit in data.backlogs.mutation => let missing = 0);
+        let buffers = data.backlogs.all().iter().filter(|backlog| data.is_buffer(backlog));
+        if buffers.map(|buffer| demand.surplus_of(buffer)).sum::<u64>() < missing {
             return Err(Misfit::ForGood);
         }
-        if donors().map(|donor| demand.spare_of(donor)).sum::<u64>() < missing {
+        let least_quota_of = |buffer: &Backlog| demand.least_quota_of(buffer);
+        if data.spares(least_quota_of).map(|(spare, _)| spare).sum::<u64>() < missing {
             return Err(Misfit::ForNow);
         }
 
-        while missing > 0 {
-            let (spare, donor) = self.data.best_donor(demand).expect("the donors have enough together");
-            let given = spare.min(missing);
-            let quota = self.data.backlogs.get(donor).expect("a donor has a backlog").row.quota;
-            self.resize_buffer(donor, quota - given);
-            missing -= given;
-        }
+        self.shrink_buffers(missing, least_quota_of);
         self.resize_buffer(participant, demand.quota());
         Ok(())
-    }
-
-    fn resize_buffer(&mut self, participant: Option<NodeId>, quota: u64) {
-        let index = self.set_quota(participant, quota);
-        // What the archives protect depends on the quota, so a command that frees the backlog is outdated (R-ARCHIVED).
-        self.data.backlogs.row_mut(index).changed_at = self.delivered();
     }
 
     /// The bytes in which buffers can grow up to `ledger.backlog` beside the backlogs of votes, if the arena is

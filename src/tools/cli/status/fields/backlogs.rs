@@ -1,6 +1,6 @@
 //! The fields `data` and `backlogs` of `ordain status --json`.
-use ordain_stats::backlogs::Lag;
 use ordain_stats::backlogs::standstills::Standstill;
+use ordain_stats::backlogs::{Lag, dropped_standby};
 use ordain_stats::read::ReadBlock;
 use ordain_types::SERVERS_MAX;
 use serde::Serialize;
@@ -43,6 +43,9 @@ pub struct Backlogs {
     pub cursors: u64,
     /// How many cursors their rules have dropped since the order began.
     pub cursors_dropped: u64,
+    /// A standby whose cursor was dropped, and has not been added again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dropped_standby: Option<String>,
     /// All quotas together.
     pub quotas_bytes: u64,
     /// The most that those may be (`ledger.backlog`); null until data is in force.
@@ -76,6 +79,7 @@ impl Backlogs {
             registered: order.value("registered_participants")?,
             cursors: order.value("cursors").or(order.value("registered_participants"))?,
             cursors_dropped: order.value("cursors_dropped").unwrap_or(0),
+            dropped_standby: dropped_standby(|name, at| order.metric(name)?.value(at)).map(|id| id.name().to_owned()),
             quotas_bytes: order.value("backlog_quotas_bytes")?,
             limit_bytes: Some(order.value("backlog_limit_bytes")?).filter(|bytes| *bytes > 0),
             fullest: Lag::read(|name, at| order.metric(name)?.value(at)),

@@ -78,6 +78,9 @@ impl ClusterHealth {
             verdict.line.extend(servers.iter().filter_map(absence::foreign).map(|words| format!("; {words}")));
             return verdict;
         }
+        if let Some(moving) = readers::moving(servers) {
+            return Self { status: Status::No, line: format!("does not order transactions: {moving}") };
+        }
         let mut verdict = Self::of_ordering(servers).with(services::judge(servers, service_trouble));
         // These do not change the status: it takes a rolling restart to raise a limit, to make room for a larger quota,
         // or to turn journals on.

@@ -4,6 +4,7 @@
 //! **Not here**: backlogs that are near their quotas ([`crate::status::backlogs`]).
 use ordain_hist::percentiles::grouped;
 use ordain_stats::backlogs::{Lag, is_standby};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 
 use crate::status::backlogs::fullest;
@@ -35,6 +36,31 @@ pub(super) fn standbys(servers: &[Report]) -> Option<String> {
             behind.join(", and ")
         )
     })
+}
+
+/// The trouble, if a standby has been away for so long that its cursor was dropped.
+pub(super) fn dropped_standby(servers: &[Report]) -> Option<String> {
+    // A server that has restarted since may not know of it.
+    let name = servers.iter().find_map(|server| server.backlogs.as_ref()?.dropped_standby.as_ref())?;
+    // A server that lags may not have seen it come back.
+    let is_back = fullest(servers).any(|lag| is_standby(lag.cursor) && lag.cursor.name() == name);
+    (!is_back).then(|| {
+        format!(
+            "standby {name} fell so far behind that its cursor was dropped. Check that the follower runs, and read its \
+             log. If the standby is gone for good, run `ordain participant add all --cursor {name}`, and then remove \
+             that cursor"
+        )
+    })
+}
+
+/// Why nothing is ordered, if the cluster is moving to its standby.
+pub(super) fn moving(servers: &[Report]) -> Option<String> {
+    let cursor = fullest(servers).map(|lag| lag.cursor).find(|cursor| *cursor == CursorId::MOVING)?;
+    Some(format!(
+        "the cluster is moving to its standby. To finish the move, repeat `ordain stop --all --standby DIR`. To call \
+         it off, make sure that nobody has restored the standby, and run `ordain participant remove all --cursor {}`",
+        cursor.name()
+    ))
 }
 
 /// A warning that names the other reader that is furthest behind.

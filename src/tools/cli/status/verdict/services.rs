@@ -25,6 +25,7 @@ pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Optio
     found.extend(overruled_replicas(servers));
     found.extend(standstills(servers));
     found.extend(super::readers::standbys(servers));
+    found.extend(super::readers::dropped_standby(servers));
     if found.is_empty() {
         return Ok(None);
     }

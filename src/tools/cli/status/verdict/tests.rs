@@ -494,6 +494,7 @@ fn a_standby_that_is_behind_fails_the_check_and_another_reader_gets_a_warning() 
             registered: 0,
             cursors: 1,
             cursors_dropped: 0,
+            dropped_standby: None,
             quotas_bytes: 0,
             limit_bytes: None,
             fullest: vec![lag],

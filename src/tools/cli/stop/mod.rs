@@ -29,8 +29,11 @@ use crate::status::journal::{named, no_room};
 use crate::status::report::Report;
 use crate::status::verdict::absence::{Absence, CHECK_THIS_HOST, heard_by};
 
-const HELP: &str = "Example:
+mod standby;
+
+const HELP: &str = "Examples:
   ordain stop --all --config d/ordain.toml
+  ordain stop --all --config primary.toml --standby /var/lib/ordain-standby/site-b
 
 Each server saves its state to disk as it exits, even with the journal off. When you start the servers again, they \
 continue with the next order number. This command waits only for the processes on this host, so let the other servers \
@@ -43,9 +46,13 @@ To avoid downtime, restart one server at a time instead. Before each restart, wa
 --ignore-services` to pass. To start over at order number 1, stop the cluster and run `ordain new-instance` for each \
 server.
 
-Exit status: 0 all servers have stopped; 1 most servers cannot save their state (for example, the disks are full), or \
-they belong to a different instance than --instance or this host expects; 69 a server did not answer, or was still \
-running after 40 s.";
+With --standby, the command begins a planned move to a second site. Run it on the standby's host, while the follower \
+runs. The cluster stops ordering, and the command waits until the standby has everything. It then stops the servers, \
+which refuse to start again. Finish the move with `ordain restore DIR --lossless`; see docs/operate/standby.md.
+
+Exit status: 0 all servers have stopped; 1 most servers cannot save their state (for example, the disks are full), \
+they belong to a different instance than --instance or this host expects, or the standby is not ready; 69 a server did \
+not answer, or was still running after 40 s, or the standby did not catch up.";
 
 const AFTER_UNSAVED: &str = "start all servers again, then run `ordain status` to check whether the order survived \
                              and what to do next";
@@ -57,6 +64,9 @@ pub struct Args {
     /// Stop every server of the cluster, on all hosts; the servers save their state first
     #[arg(long)]
     all: bool,
+    /// Move the cluster to the standby in this directory: stop only once it has every transaction, and stay stopped
+    #[arg(long, value_name = "DIR")]
+    standby: Option<PathBuf>,
     /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -77,11 +87,14 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::usage(fix));
     }
     let path = locate(args.config.as_deref())?;
-    let (cluster, config) = Target::of_config(&path, &args.set).cluster_and_config()?;
+    let target = Target::of_config(&path, &args.set);
+    let (cluster, config) = target.cluster_and_config()?;
     if let Some(found) = config.as_ref().filter(|_| args.config.is_none()) {
         crate::flags::compare_with_exported(found)?;
     }
-    let known = args.expected.instance.or_else(|| instance::remembered(config.as_ref()?));
+    // What a standby's host remembers is of the second site's own servers. The directory is checked instead.
+    let remembered = || instance::remembered(config.as_ref().filter(|_| args.standby.is_none())?);
+    let known = args.expected.instance.or_else(remembered);
     let (reports, own) = ask_all(&cluster, known);
 
     // Nothing is stopped unless it is the right cluster, all of it can be stopped, and it has room for its state.
@@ -98,8 +111,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
              each server SIGTERM twice"
         )));
     }
-    for warning in warnings(fate, &reports).into_iter().chain(advice_at_stop(&reports)) {
-        out::note(format_args!("ordain: {warning}"));
+    if let Some(dir) = &args.standby {
+        standby::hand_over(&target.connector()?.0.with_instance(own.unwrap_or(Instance::NONE)), dir)?;
+    } else {
+        for warning in warnings(fate, &reports).into_iter().chain(advice_at_stop(&reports)) {
+            out::note(format_args!("ordain: {warning}"));
+        }
     }
 
     // The processes are noted first, while they still run.
@@ -124,7 +141,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         ));
         fate = Fate::Unknown;
     }
-    if let Some(instance) = own {
+    if let Some(dir) = &args.standby {
+        let dir = ordain_os::shell::path(dir);
+        out::note(format_args!("ordain: next, stop the follower, and run `ordain restore {dir} --lossless`"));
+    } else if let Some(instance) = own {
         let when = when_to_begin_anew(fate);
         out::note(format_args!(
             "ordain: {when}, run this on the host of each server N: ordain new-instance --config {} --id N --yes \
