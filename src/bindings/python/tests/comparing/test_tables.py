@@ -31,7 +31,7 @@ def test_the_one_of_three_that_differs_stops_and_names_the_table(replicas):
 
 
 def test_two_that_differ_in_one_of_many_rows_wait_for_the_operator(replicas, caplog):
-    numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)"
+    numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2200)"
     collation = "NOCASE" if replicas.kind == "sqlite" else '"und-x-icu"'
     replicas.create(
         "ab",
@@ -80,7 +80,7 @@ def test_storage_settings_local_tables_and_early_migrations_are_no_difference(re
 @pytest.mark.parametrize("replicas", ["sqlite"], indirect=True)
 @pytest.mark.parametrize("change", ["note = '' WHERE shop IS NULL", "note = CAST(note AS BLOB) WHERE line = 1"])
 def test_what_only_sqlite_can_store_is_compared(replicas, change):
-    numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)"
+    numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2200)"
     replicas.create(
         "ab",
         "CREATE TABLE items (shop TEXT, line INTEGER, note, PRIMARY KEY (shop, line))",

@@ -32,8 +32,8 @@ use super::faults::Exception;
 use super::host::Sql;
 use crate::slice::{Slice, TableRange};
 
-/// About how many bytes of rows a slice has.
-const SLICE_BYTES: u64 = 1 << 20;
+/// About how many bytes of rows a slice has. With fewer, reading the catalog takes much of a round's time.
+const SLICE_BYTES: u64 = 2 << 20;
 /// A table without a primary key is hashed in one piece. If it is larger than this, that waits until no calls come.
 const KEYLESS_BYTES_MAX: u64 = 16 << 20;
 /// A table counts as recently written for so many slices.

@@ -1,4 +1,4 @@
-//! PostgreSQL hashes each row's text by itself, so only a sum leaves the server.
+//! PostgreSQL hashes the text of each value by itself, so only a sum leaves the server.
 //!
 //! Names and keys travel in hexadecimal UTF-8, whatever the connection's encoding is.
 use super::notation::Key;
@@ -46,12 +46,15 @@ fn text_of(hex: &str) -> Sql<String> {
     Ok(String::from_utf8_lossy(&from_hex(hex)?).into_owned())
 }
 
-/// An expression for a row's values, each after a mark for its column. A `NULL` adds nothing.
-fn row_text(columns: &[Column]) -> String {
-    let value = |column: &Column| {
-        format!("'{:04x}' || {}::text COLLATE \"C\"", hash_of(column.name.as_bytes()) & 0xffff, column.in_sql)
-    };
-    format!("array_to_string(ARRAY[{}]::text[], ',')", columns.iter().map(value).collect::<Vec<_>>().join(", "))
+/// An expression for a row's hash. Hash partitioning relies on these functions, so they are the same in all versions.
+fn row_hash(columns: &[Column]) -> String {
+    let mut combined = "0".to_owned();
+    for Column { name, in_sql, .. } in columns {
+        let seed = hash_of(name.as_bytes()) >> 1;
+        combined += &format!(" # coalesce(hashtextextended({in_sql}::text COLLATE \"C\", {seed}), 0)");
+    }
+    // Without this second hash, two rows could swap a value unnoticed. Only its seed is used with all 64 bits.
+    format!("hashint4extended(0, {combined})")
 }
 
 impl Hashing for PostgresHashing {
@@ -112,8 +115,8 @@ impl Hashing for PostgresHashing {
         Ok(found)
     }
 
-    fn row_size(&self, columns: &[Column]) -> String {
-        format!("octet_length({})", row_text(columns))
+    fn size_of(&self, column: &Column) -> String {
+        format!("octet_length({}::text)", column.in_sql)
     }
 
     fn read_key(&self, host: &mut dyn Host, key: &[Column], rest: &str) -> Sql<Option<Key>> {
@@ -130,10 +133,9 @@ impl Hashing for PostgresHashing {
     }
 
     fn hash(&self, host: &mut dyn Host, table: &Table, shape: &Shape, condition: &str, limit: u64) -> Sql<(u64, u64)> {
-        // Hash partitioning relies on this function, so it is the same in all versions.
         let rows = format!(
-            "SELECT hashtextextended({} COLLATE \"C\", 0) AS hash FROM {} WHERE {condition} LIMIT {limit}",
-            row_text(&shape.columns),
+            "SELECT {} AS hash FROM {} WHERE {condition} LIMIT {limit}",
+            row_hash(&shape.columns),
             table.in_sql
         );
         let sum = "mod(abs(coalesce(sum(hash), 0)), 18446744073709551616)::text";

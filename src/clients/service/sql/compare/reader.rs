@@ -54,8 +54,8 @@ pub(in crate::sql) trait Hashing {
     fn allows_null_keys(&self) -> bool;
     fn tables(&self, host: &mut dyn Host) -> Sql<Vec<Table>>;
     fn columns(&self, host: &mut dyn Host, table: &Table) -> Sql<Vec<Column>>;
-    /// An expression for about how many bytes a row has.
-    fn row_size(&self, columns: &[Column]) -> String;
+    /// An expression for about how many bytes a column's value has.
+    fn size_of(&self, column: &Column) -> String;
     /// The key of the one row that `SELECT … {rest}` finds, if there is one.
     fn read_key(&self, host: &mut dyn Host, key: &[Column], rest: &str) -> Sql<Option<Key>>;
     /// An expression for a value of a key, which a peer may have sent. `None` if it is invalid.
@@ -160,6 +160,17 @@ impl<'a> Reader<'a> {
         parse(&count)
     }
 
+    fn row_size(&self, columns: &[Column]) -> String {
+        let mut size = "0".to_owned();
+        // SQLite limits the depth of an expression.
+        for group in columns.chunks(100) {
+            let sizes: Vec<_> =
+                group.iter().map(|column| format!("coalesce({}, 0)", self.hashing.size_of(column))).collect();
+            size += &format!(" + ({})", sizes.join(" + "));
+        }
+        size
+    }
+
     pub(super) fn has_rows(&mut self, table: &Table) -> Sql<bool> {
         Ok(self.count(&format!("FROM {}", table.in_sql), 1)? > 0)
     }
@@ -195,7 +206,7 @@ impl<'a> Reader<'a> {
         let order = shape.key_list(if is_back { " DESC" } else { "" });
         let sorted = if shape.key.is_empty() { source.clone() } else { format!("{source} ORDER BY {order}") };
 
-        let size = self.hashing.row_size(&shape.columns);
+        let size = self.row_size(&shape.columns);
         let sample = format!("SELECT {size} AS size {sorted} LIMIT {SAMPLE_ROWS}");
         let [count, size] =
             one_row(self.host, &format!("SELECT count(*), coalesce(sum(size), 0) FROM ({sample}) AS sample"))?;

@@ -93,14 +93,8 @@ impl Hashing for SqliteHashing {
         Ok(found)
     }
 
-    fn row_size(&self, columns: &[Column]) -> String {
-        // SQLite limits the depth of an expression.
-        let sum = |columns: &[Column]| {
-            let sizes: Vec<_> =
-                columns.iter().map(|column| format!("coalesce(length({}), 0)", column.in_sql)).collect();
-            format!("({})", sizes.join(" + "))
-        };
-        columns.chunks(100).map(sum).collect::<Vec<_>>().join(" + ")
+    fn size_of(&self, column: &Column) -> String {
+        format!("length({})", column.in_sql)
     }
 
     fn read_key(&self, host: &mut dyn Host, key: &[Column], rest: &str) -> Sql<Option<Key>> {
