@@ -71,14 +71,14 @@ def time_to_refusal(client: ordain.Client, db: Any) -> float:
     sys.exit("the difference was not found")
 
 
-def reported_costs(servers: str, key: str) -> dict[bytes, list[float]]:
+def reported_costs(servers: str, key: str) -> dict[str, list[float]]:
     """The seconds that each round has cost each replica. `docs/reference/vote-format.md` has the message."""
     costs = defaultdict(list)
     with ordain.Subscription(servers, key, VOTE_SEQUENCE, position=ordain.START) as votes:
         while batch := votes.next_batch(timeout=0.3):
             for message in batch:
                 if message.data[9:10] == b"K":
-                    costs[message.data[12:13]].append(int.from_bytes(message.data[21:29], "little") / 1e9)
+                    costs[chr(message.data[12])].append(int.from_bytes(message.data[21:29], "little") / 1e9)
     return costs
 
 
@@ -92,9 +92,9 @@ def measure(server: Server, rows: int, stack: contextlib.ExitStack) -> None:
     client = stack.enter_context(ordain.Client(servers, key, timeout=60))
     seconds = time_to_refusal(client, stack.enter_context(contextlib.closing(connect(server.url("a")))))
     print(f"found in {size / 1e6:,.0f} MB after {seconds:.1f} s")
-    for name, costs in reported_costs(servers, key).items():
+    for replica, costs in reported_costs(servers, key).items():
         share = 100 * sum(costs) / seconds
-        print(f"replica {name.decode()}: {1000 * statistics.median(costs):.1f} ms per slice, {share:.1f} % of its time")
+        print(f"replica {replica}: {1000 * statistics.median(costs):.1f} ms per slice, {share:.1f} % of its time")
 
 
 def main() -> None:
