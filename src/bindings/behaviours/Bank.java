@@ -14,6 +14,12 @@ record Bank(long shard, String name) implements Service.Function {
             sql.executeUpdate("INSERT INTO audit (transfer) VALUES (%s)".formatted(words[0]));
             sql.executeUpdate("UPDATE accounts SET balance = balance - %s WHERE id = %s".formatted(words[3], words[1]));
             sql.executeUpdate("UPDATE accounts SET balance = balance + %s WHERE id = %s".formatted(words[3], words[2]));
+        } catch (SQLException error) {
+            // A caller sees only the class, which JDBC would share with a missing table.
+            if (error.getMessage().contains("overdrawn")) {
+                throw new ArithmeticException("overdrawn");
+            }
+            throw error;
         }
         if (Long.parseLong(words[4]) == shard) {
             throw new IllegalArgumentException("as asked");

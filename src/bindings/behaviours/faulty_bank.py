@@ -23,6 +23,8 @@ COUNT = 150
 KILL_EVERY = 30
 ACCOUNTS = 8
 OPENING_BALANCE = 100
+# The classes of the exceptions for a transfer that asks to fail, and for one that overdraws an account.
+CALLERS_MISTAKES = ["ValueError", "IllegalArgumentException", "IntegrityError", "CheckViolation", "ArithmeticException"]
 
 
 class Transfer(NamedTuple):
@@ -44,7 +46,7 @@ def is_paid(transfer: Transfer) -> bool:
     shards = ",".join(map(str, transfer.shards()))
     told = ordain("call", "--timeout=120s", "--participants", shards, "--data", " ".join(map(str, transfer)))
     # No replica's own fault may be the reason.
-    assert told.returncode == 0 or "as asked" in told.stderr or "overdrawn" in told.stderr, told.stderr
+    assert told.returncode == 0 or any(name in told.stderr for name in CALLERS_MISTAKES), told.stderr
     return told.returncode == 0
 
 
