@@ -22,6 +22,12 @@ _IDLE = 0
 _IN_TRANSACTION = 2
 
 
+def _is_one_query(sql: str) -> bool:
+    """For the library's own statements, in which every quote begins or ends a text."""
+    outside_texts = sql.split("'")[::2]
+    return sql.startswith(("SELECT", "WITH")) and ";" not in "".join(outside_texts)
+
+
 class _Postgres(Database):
     """Notes the statements and errors of the function's runs."""
 
@@ -224,7 +230,7 @@ class Psycopg(_Postgres):
         return int(self.own.rowcount)
 
     def query(self, sql: str, *parameters: object) -> list[list[str]]:
-        if self.encoding() == "utf-8" or not sql.startswith("SELECT") or ";" in sql.replace("'; '", ""):
+        if self.encoding() == "utf-8" or not _is_one_query(sql):
             return self.query_as_encoded(sql)
         # The schema may have text that the connection's encoding lacks.
         encoding = self.db.info.parameter_status("client_encoding")
