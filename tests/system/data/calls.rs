@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
     Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, Kept, NodeId, Options, OrderNo, Record,
-    SendError, Span, Store, StoreError, StoredId,
+    SendError, ServeError, Span, Store, StoreError, StoredId,
 };
 
 use crate::support::data::failure;
@@ -204,6 +204,17 @@ fn a_failure_that_does_not_repeat_is_not_the_result() {
     assert_eq!(service.poll(LONG, |_, _| results.next().unwrap()).unwrap(), 1);
     let record: Record = service.store().records.values().next().unwrap().parse().unwrap();
     assert_eq!(record.result(), Ok(&b"done"[..]));
+}
+
+#[test]
+fn a_fault_of_the_store_stops_the_replica_and_is_not_the_result() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
+    connect(&cluster, "alice").send(tx_id(1), &[ONE], b"x").unwrap();
+    let cursor = CursorId::new(Some(ONE), "a").unwrap();
+    let mut service = Connector::from(servers(&cluster, "local")).service(cursor, Counter::default()).unwrap();
+    let Err(stopped) = service.serve(|_, _| Err(Failure::Store("by chance".into())));
+    assert!(matches!(&stopped, ServeError::Store(error) if error.to_string().contains("by chance")), "{stopped}");
+    assert!(service.poll(LONG, count).is_err() && service.store().records.is_empty());
 }
 
 #[test]
