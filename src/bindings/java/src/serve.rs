@@ -181,7 +181,9 @@ pub(crate) fn ends_transaction(input: &mut Input<'_>, out: &mut Output) -> Resul
 
 /// The input has a call's id and timestamp, how often it has drawn, and how many bytes it wants.
 pub(crate) fn draw(input: &mut Input<'_>, out: &mut Output) -> Result<()> {
-    let (tx, ts, earlier) = (input.tx()?, Timestamp::new(input.u64()?), input.u64()?);
+    let tx = input.tx()?;
+    let ts = Timestamp::new(input.u64()?);
+    let earlier = input.u64()?;
     let mut bytes = vec![0; input.u32()? as usize];
     sql::draw(tx, ts, earlier, &mut bytes);
     out.bytes(&bytes);

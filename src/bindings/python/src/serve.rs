@@ -94,6 +94,10 @@ impl From<Description> for Exception {
     }
 }
 
+/// A run's statements, whether they are all, whether its transaction is sound, and the errors that they have raised.
+#[derive(FromPyObject)]
+struct LastRun(Vec<String>, bool, bool, Vec<Description>);
+
 struct PyHost {
     host: Py<PyAny>,
     /// What has been raised to end the program, such as `KeyboardInterrupt`.
@@ -225,7 +229,7 @@ impl Host for PyHost {
     }
 
     fn statements(&mut self) -> Sql<Statements> {
-        let (texts, are_all, is_sound, errors): (_, _, _, Vec<Description>) =
+        let LastRun(texts, are_all, is_sound, errors) =
             self.call(|host| host.call_method0(intern!(host.py(), "statements"))?.extract())?;
         Ok(Statements::new(texts, are_all, is_sound, errors.into_iter().map(Exception::from).collect()))
     }

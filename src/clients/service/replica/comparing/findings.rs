@@ -70,11 +70,13 @@ impl ServiceReplica {
         store: &mut dyn Store,
     ) -> Result<(), StoreError> {
         let round = &self.comparing.rounds[index];
-        let (position, begins_pass, next) = (round.position, round.from.is_empty(), round.slice.next.clone());
+        let position = round.position;
+        let begins_pass = round.from.is_empty();
+        let next = round.slice.next.clone();
         if self.position.data == DataState::Sound {
             // A late report on an old round must not set the pass back.
-            let later_rounds = self.comparing.rounds.range(index + 1..);
-            if round.finding != Finding::Open || { later_rounds }.any(|later| later.finding != Finding::Open) {
+            let mut later_rounds = self.comparing.rounds.range(index + 1..);
+            if round.finding != Finding::Open || later_rounds.any(|later| later.finding != Finding::Open) {
                 return Ok(());
             }
         } else {

@@ -86,7 +86,8 @@ impl Sequences {
                 // Only the sequence itself knows where it will begin.
                 unused.push(format!("SELECT '{key}'::text, last_value FROM {name}"));
             }
-            let (oid, is_at_end) = (parse(&oid)?, !at_end.is_empty());
+            let oid = parse(&oid)?;
+            let is_at_end = !at_end.is_empty();
             sequences.insert(key, Sequence { name, oid, file, position, strayed_to: None, is_at_end });
         }
         for queries in unused.chunks(100) {

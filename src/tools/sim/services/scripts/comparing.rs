@@ -119,7 +119,8 @@ fn two_replicas_that_differ_refuse_fresh_reads_until_the_operator_removes_one() 
         wait_ms(world, SOON_MS)?;
         assert!(refuses_fresh_reads(world, 0)? && is_reported(world, 0));
 
-        let (connector, cursor) = (world.cluster.connector("responder"), world.replicas[1].cursor);
+        let connector = world.cluster.connector("responder");
+        let cursor = world.replicas[1].cursor;
         world.run_program("the operator", move || {
             Registry::from(connector.reader(Span::secs(60))?).remove_cursor(cursor)?;
             Ok(())
