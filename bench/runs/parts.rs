@@ -110,7 +110,7 @@ pub(crate) const PARTS: &[Part] = &[
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs
-                wire/data/reads_long.rs
+                wire/data/reads_long.rs wire/data/missing.rs wire/congestion/
                 wire/data/backlog.rs wire/data/cursor.rs wire/transfer.rs wire/backup.rs protocol/restore/ journal/
                 archive/ disk/ wire/archive.rs server/order/archive/ bindings/ recovery/ gateway/
                 service/ wire/data/voting/",

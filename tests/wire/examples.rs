@@ -26,6 +26,7 @@ use ordain_wire::client::{
 use ordain_wire::command::Change;
 use ordain_wire::connection::{Connection, Packet};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain_wire::data::missing::Missing;
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, Transactions};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 use ordain_wire::data::send::SendView;
@@ -236,6 +237,7 @@ fn from_server() -> Vec<Example> {
             let [slow_links, slow_disks, slow_peers] = [5, 7, 4].map(ServerSet::from_bits);
             Timing { request, echo: 77, queues, network, disk, peer, slow_links, slow_disks, slow_peers }.put(body)
         }),
+        example("MISSING", SESSION, |body| Missing::put(request, [1_024..2_048, 5_120..9_000].into_iter(), body)),
         example("CONFIRMED", SESSION, |body| Confirmed { request }.put(body)),
         answer("CORRECTED", AnswerKind::Corrected, false),
         example("REFUSED, overloaded", SESSION, |body| busy.put(body)),

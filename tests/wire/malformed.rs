@@ -71,7 +71,9 @@ fn payload_cut_or_grown_with_its_length_is_refused() {
             // So do the bytes of a page of transactions.
             let page = cut[0] == 0x6a && length >= 42;
             let open = page || long.into_iter().any(|(kind, least)| cut[0] == kind && length >= least);
-            assert_eq!(read(&cut).is_ok(), fault || snap || open, "{length} of {body:02x?}");
+            // A MISSING may have fewer ranges.
+            let ranges = cut[0] == 0x73 && [8, 12].contains(&length);
+            assert_eq!(read(&cut).is_ok(), fault || snap || open || ranges, "{length} of {body:02x?}");
         }
     }
 }

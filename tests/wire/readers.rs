@@ -70,6 +70,7 @@ pub(crate) fn read_to_client(body: &[u8]) -> Result<usize, WireError> {
             ToClient::Answers(run) => read_answer_run(run),
             ToClient::Backlogs(view) => view.states().count(),
             ToClient::Timing(timing) => (timing.slow_links | timing.slow_disks | timing.slow_peers).into_iter().count(),
+            ToClient::Missing(missing) => missing.ranges().count(),
             ToClient::BackupRows(view) => view.rows.len(),
             ToClient::Records(view) => {
                 assert_eq!(view.records().count(), usize::from(view.count()));

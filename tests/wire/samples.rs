@@ -16,6 +16,7 @@ use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp, Sync};
 use ordain_wire::command::{BacklogState, Change, Declined};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody, ConfigRow, RowState};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain_wire::data::missing::Missing;
 use ordain_wire::data::read::{Cursor, Read, Subscribe, Transactions};
 use ordain_wire::data::send::SendView;
 use ordain_wire::frame::{EntryView, FrameView};
@@ -422,6 +423,7 @@ pub(crate) fn to_client() -> Vec<(&'static str, Vec<u8>)> {
             page.put(body).unwrap();
         }),
         message("TIMING", |body| timing().put(body).unwrap()),
+        message("MISSING", |body| Missing::put(RequestNo::new(0x29), [1..2, 0x304..0x506].into_iter(), body).unwrap()),
         message("DRAINING", |body| put_draining(body).unwrap()),
         message("STOP_WORD", |body| StopWord { word: 0x102 }.put(body).unwrap()),
         message("STATE", |body| {

@@ -108,13 +108,13 @@ pub enum Want {
     Relay,
     /// A place for one transaction, and a TIMING with it.
     TimedPlace,
-    /// A place for a transaction with long data. The slot has one piece of that.
+    /// A place for a transaction whose data comes in pieces. The slot has one of them.
     Piece,
     /// The same, and a TIMING with it.
     TimedPiece,
 }
 
-/// A piece of long data.
+/// A piece of a request's data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Piece<'a> {
     /// The length of the whole data.
@@ -294,7 +294,7 @@ impl RequestSlot {
         }
     }
 
-    /// Copies a piece of long data behind the participants.
+    /// Copies a piece of data behind the participants.
     pub(crate) fn set_piece(&mut self, send: &SendView<'_>) {
         let end = usize::from(self.len) + send.bytes.len();
         self.bytes[self.len.into()..end].copy_from_slice(send.bytes);

@@ -19,6 +19,8 @@ pub enum Fix {
     StopAtFailure,
     /// A client takes `data_too_long` for long data as the word of one server only.
     DoubtDataTooLong,
+    /// A piece of long data that is sent again counts as a further attempt, so an earlier refusal proves nothing.
+    CountRepeatedPieces,
     /// `data_too_long` covers all attempts that went to the same process.
     SettleTooLongAttempts,
     /// It covers none that may have reached the server before a restart.

@@ -25,6 +25,11 @@ pub const KIND_SERVER_AES: u8 = 7;
 /// Shorter bodies get SipHash. The AES MAC would save them little.
 pub const AES_BODY_MIN: usize = 384;
 
+/// A flag that goes with that of SINCE. Every sender sets it, and no receiver reads it.
+const DATA: u8 = 16;
+/// A server's flag for [MISSING](super::data::missing), in the byte after the other flags.
+const UPLOAD_ACKS: u8 = 1;
+
 /// The extensions that the sender of a datagram supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras(pub(super) u8);
@@ -33,18 +38,18 @@ impl Extras {
     const AES: u8 = 2;
     const PAD: u8 = 4;
     const SINCE: u8 = 8;
-    const DATA: u8 = 16;
+    /// On the wire, this is a flag of the second byte. Here it takes the bit of [`DATA`], so that a set fits one byte.
+    const UPLOAD_ACKS: u8 = DATA;
     /// Only in a client's datagram. In a server's, this flag requires encryption.
     const ANSWER_RUNS: u8 = 0x40;
     const AEGIS: u8 = 0x80;
-    /// No flag is left on the wire, so readers announce this in the body. The bit is that of a flag which is no
-    /// extension.
+    /// Readers announce this in the body. The bit is that of a flag which is no extension.
     const LONG_DATA: u8 = PROVES;
 
-    /// What this release supports: PAD, SINCE, data, and the AES MAC if `has_aes`.
+    /// What this release supports: PAD, SINCE, and the AES MAC if `has_aes`.
     #[must_use]
     pub const fn offer(has_aes: bool) -> Self {
-        Self(Self::PAD | Self::SINCE | Self::DATA | if has_aes { Self::AES } else { 0 })
+        Self(Self::PAD | Self::SINCE | if has_aes { Self::AES } else { 0 })
     }
 
     /// What a client without a session supports.
@@ -56,7 +61,17 @@ impl Extras {
     /// The extensions announced in an opened datagram between a client and a server.
     #[must_use]
     pub fn of(datagram: &[u8]) -> Self {
-        Self(datagram.get(FLAGS_AT).map_or(0, |flags| flags & (Self::offer(true).0 | Self::AEGIS)))
+        let [first, second] = datagram.get(FLAGS_AT..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default();
+        let upload_acks = if second & UPLOAD_ACKS == 0 { 0 } else { Self::UPLOAD_ACKS };
+        Self(first & (Self::offer(true).0 | Self::AEGIS) | upload_acks)
+    }
+
+    /// Their flags within bytes 4 to 7 of an envelope.
+    #[inline]
+    pub(super) const fn word(self) -> u32 {
+        let first = self.0 & !Self::UPLOAD_ACKS | if self.reads_since() { DATA } else { 0 };
+        let second = if self.has_upload_acks() { UPLOAD_ACKS } else { 0 };
+        u32::from_le_bytes([0, 0, first, second])
     }
 
     /// The same for a client's datagram, which may also announce ANSWERS.
@@ -64,7 +79,8 @@ impl Extras {
     #[must_use]
     pub fn of_client(datagram: &[u8]) -> Self {
         let answer_runs = datagram.get(FLAGS_AT).map_or(0, |flags| flags & Self::ANSWER_RUNS);
-        Self(Self::of(datagram).0 | answer_runs)
+        // Clients of 0.1.5 have a serial number in the second byte, so a client asks for MISSING in the body.
+        Self(Self::of(datagram).0 & !Self::UPLOAD_ACKS | answer_runs)
     }
 
     /// These extensions of a client, and [ANSWERS](super::answer_run).
@@ -78,6 +94,19 @@ impl Extras {
     #[must_use]
     pub const fn reads_answer_runs(self) -> bool {
         self.0 & Self::ANSWER_RUNS != 0
+    }
+
+    /// These extensions, and [MISSING](super::data::missing).
+    #[must_use]
+    pub const fn with_upload_acks(self) -> Self {
+        Self(self.0 | Self::UPLOAD_ACKS)
+    }
+
+    /// Whether the sender, a client, has asked for MISSING; or the sender, a server, sends it.
+    #[inline]
+    #[must_use]
+    pub const fn has_upload_acks(self) -> bool {
+        self.0 & Self::UPLOAD_ACKS != 0
     }
 
     /// These extensions of a reader, and [long data](super::data::reads_long). The result must not be sent.
@@ -167,8 +196,7 @@ impl Seal<'_> {
     }
 
     fn put(&self, buf: &mut [u8], kind: Kind, aes_kind: u8, envelope: &ClientEnvelope, word: u32, len: usize) -> usize {
-        // The extensions join the flags, in the word's third byte.
-        let word = word | u32::from(self.offer.0) << 16;
+        let word = word | self.offer.word();
         match self.aes {
             Some(aes) => seal_by(buf, aes_kind, envelope, word, len, |covered| aes.aes_tag(covered)),
             None => seal_by(buf, kind as u8, envelope, word, len, |covered| auth::tag(self.key, covered)),

@@ -25,6 +25,7 @@ use super::backup::{Backup, BackupRows};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::data::backlog::{Backlog, BacklogsView};
+use super::data::missing::Missing;
 use super::data::read::{Read, Subscribe, Transactions};
 use super::data::relay::Relay;
 use super::data::send::SendView;
@@ -451,6 +452,8 @@ pub enum ToClient<'a> {
     Timing(Timing),
     /// ANSWERS.
     Answers(AnswerRun<'a>),
+    /// MISSING.
+    Missing(Missing<'a>),
 }
 
 fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
@@ -541,6 +544,7 @@ impl<'a> ToClient<'a> {
             DRAINING => Reader::new(kind, payload).end().map(|()| Self::Draining)?,
             BackupRows::KIND => Self::BackupRows(BackupRows::read(payload)?),
             Relay::KIND => Self::Relay(Relay::read(payload)?),
+            Missing::KIND => Self::Missing(Missing::read(payload)?),
             Timing::KIND => Self::Timing(Timing::read(payload)?),
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),

@@ -175,7 +175,7 @@ impl ClientHead {
     const fn word(self) -> u32 {
         let [low, high] = self.reply_max.to_le_bytes();
         let proves = if self.proves { PROVES } else { 0 };
-        u32::from_le_bytes([low, high, self.offer.0 | proves | ENCRYPTS, 0])
+        u32::from_le_bytes([low, high, proves | ENCRYPTS, 0]) | self.offer.word()
     }
 
     /// Like [`super::seal_client`], for a server that has not asked for encryption.
@@ -200,7 +200,7 @@ impl ServerHead {
     }
 
     fn word(self) -> u32 {
-        self.notice.word() | u32::from(self.offer.0) << 16
+        self.notice.word() | self.offer.word()
     }
 }
 

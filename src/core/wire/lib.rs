@@ -12,6 +12,7 @@
 //! | | [`auth`] | keys, principals and MACs |
 //! | | `encryption` | encrypted datagrams |
 //! | | [`features`], [`bulk`] | releases, state flags and credit; a faster MAC, and padding |
+//! | | [`congestion`], [`transfer`] | the pace of bulk transfers; fetching ranges by selective repeat |
 //! | | [`mod@error`] | what can be wrong with a datagram |
 //! | clients | [`client`], [`answer`] | sessions, requests and answers |
 //! | | `answer_run` | one answer for a run of requests |
@@ -58,6 +59,7 @@ pub mod client;
 pub mod clock;
 pub mod command;
 pub mod config;
+pub mod congestion;
 pub mod connection;
 pub mod data;
 pub mod encryption;

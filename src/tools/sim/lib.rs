@@ -257,10 +257,10 @@
 //! | S352 | a very far server gets a stream, and D grows with it | R-ASIDE | `timed` |
 //! | S353 | frames that are longer than a datagram arrive out of order | R-REPAIR | `scenarios` |
 //! | S354 | a retry's record leaves the ledger while the retry is in flight | R-LATE | `scenarios` |
-//! | S355 | calls with data follow each other on a path that is narrower than a piece | R-LONG-RETRY | `scenarios` |
+//! | S355 | calls with data follow each other on a path that is narrower than a piece | R-UPLOAD | `scenarios` |
 //! | S356 | the archives share many holes, and a peer keeps getting files | R-ARCHIVED, R-GONE | `scenarios` |
 //! | S357 | a server is deaf from the moment at which it joins, and stutters | R-GONE | `scenarios` |
-//! | S358 | only the short pieces of long data arrive, and the cluster refuses it | R-LONG-RETRY | `scenarios` |
+//! | S358 | only the short pieces of long data arrive, and the cluster refuses it | R-UPLOAD | `scenarios` |
 //! | S359 | a flood outruns the archives, while another principal sends little | R-STALL | `scenarios` |
 //! | S360 | a program repeats old transactions one by one, for longer than a silence | R-LANDMARK | `scenarios` |
 //! | S361 | a barrier is slow, and the client that waits for it takes long to come back | R-BARRIER | `scenarios` |

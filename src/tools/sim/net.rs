@@ -1,13 +1,28 @@
 //! The network between simulated servers and clients: when a datagram arrives, how often, if at all.
 //!
 //! **Why integers only.** A seed must give the same schedule on every machine; logarithms differ between them.
-//! **Invariants**: without faults every datagram arrives once and in order of sending on its link.
+//! **Invariants**: without faults every datagram arrives once and in order of sending on its link, unless the link
+//! has a limited bandwidth and its queue is full.
 //! **Limits**: two copies of a datagram. **Not here**: what is in a datagram.
 use super::{Faults, Tally};
 
 /// The endpoint of all clients. The endpoint of a server is its index.
 pub(super) const OUTSIDE: usize = ordain_types::SERVERS_MAX;
 const ENDPOINTS: usize = OUTSIDE + 1;
+
+/// The rate of a link, and the queue in front of it, which drops what it cannot hold.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bandwidth {
+    pub(crate) mbits: u64,
+    pub(crate) queue_bytes: u64,
+}
+
+impl Bandwidth {
+    /// How long the link takes to send so many bytes.
+    const fn time_ns(self, bytes: u64) -> u64 {
+        bytes * 8_000 / self.mbits
+    }
+}
 
 /// One direction between two endpoints.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,6 +41,22 @@ struct Link {
     lag_until: u64,
     /// When the last datagram arrives: an earlier arrival after it is a reordering.
     newest_arrival: u64,
+    /// A limit that does not heal, and when the queue will be empty.
+    bandwidth: Option<Bandwidth>,
+    busy_until: u64,
+}
+
+impl Link {
+    /// Queues a datagram, and returns when it has left the queue. `None` if the queue is full.
+    fn enqueue(&mut self, len: usize, now: u64) -> Option<u64> {
+        let Some(bandwidth) = self.bandwidth else { return Some(now) };
+        let leaves_at = self.busy_until.max(now) + bandwidth.time_ns(len as u64);
+        if leaves_at - now > bandwidth.time_ns(bandwidth.queue_bytes) {
+            return None;
+        }
+        self.busy_until = leaves_at;
+        Some(leaves_at)
+    }
 }
 
 /// All links.
@@ -109,6 +140,32 @@ impl Network {
         self.links[from][to].distance_ns = distance_ns;
     }
 
+    /// Limits the links between the clients and all servers, for good.
+    pub(crate) fn limit_clients(&mut self, bandwidth: Bandwidth) {
+        for server in 0..OUTSIDE {
+            self.links[server][OUTSIDE].bandwidth = Some(bandwidth);
+            self.links[OUTSIDE][server].bandwidth = Some(bandwidth);
+        }
+    }
+
+    /// In a third of the schedules, limits the clients' links. In half of those, the servers' links are limited too.
+    ///
+    /// It has a generator of its own, so that the rest of a schedule is drawn as without limits.
+    pub(super) fn draw_bandwidths(&mut self, seed: u64) {
+        let mut random = fastrand::Rng::with_seed(seed ^ 0x6261_6e64);
+        if random.u32(0..3) > 0 {
+            return;
+        }
+        let mbits = [10, 30, 100][random.usize(0..3)];
+        self.limit_clients(Bandwidth { mbits, queue_bytes: [12_000, 40_000, 300_000][random.usize(0..3)] });
+        if random.bool() {
+            let between_servers = Bandwidth { mbits: [100, 1_000][random.usize(0..2)], queue_bytes: 300_000 };
+            for link in self.links[..OUTSIDE].iter_mut().flat_map(|from| &mut from[..OUTSIDE]) {
+                link.bandwidth = Some(between_servers);
+            }
+        }
+    }
+
     /// Nothing gets through from `from` to `to` before `until`.
     pub(super) fn cut(&mut self, from: usize, to: usize, until: u64) {
         self.links[from][to].cut_until = until;
@@ -130,18 +187,22 @@ impl Network {
         }
     }
 
-    /// When the copies of a datagram sent now arrive.
+    /// When the copies of a datagram of `len` bytes arrive that is sent now.
     pub(super) fn send(
         &mut self,
         rng: &mut fastrand::Rng,
         tally: &mut Tally,
-        from: usize,
-        to: usize,
+        [from, to]: [usize; 2],
+        len: usize,
         now: u64,
     ) -> impl Iterator<Item = u64> + use<> {
         let link = &mut self.links[from][to];
         let copies = 1 + usize::from(self.faulty && chance(rng, self.twice_ppm));
         let mut arrivals = [None; 2];
+        let Some(leaves_at) = link.enqueue(len, now) else {
+            tally.losses += 1;
+            return arrivals.into_iter().flatten();
+        };
         tally.duplicated += copies as u64 - 1;
         for arrival in arrivals.iter_mut().take(copies) {
             let leaks = now < link.leak_until && chance(rng, link.leak_ppm);
@@ -158,7 +219,7 @@ impl Network {
             if now < link.lag_until {
                 delay += link.lag_ns;
             }
-            let mut at = now + link.distance_ns + delay;
+            let mut at = leaves_at + link.distance_ns + delay;
             if at < link.newest_arrival {
                 if self.faulty {
                     tally.reordered += 1;
@@ -177,6 +238,19 @@ impl Network {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_limited_link_spaces_datagrams_and_drops_those_that_its_queue_cannot_hold() {
+        let mut rng = fastrand::Rng::with_seed(7);
+        let mut tally = Tally::default();
+        let mut network = Network::draw(&mut rng, Faults::None);
+        network.set_delay(5);
+        network.limit_clients(Bandwidth { mbits: 8, queue_bytes: 3_000 });
+        let arrivals: Vec<_> =
+            (0..5).flat_map(|_| network.send(&mut rng, &mut tally, [OUTSIDE, 0], 1_000, 0)).collect();
+        assert_eq!(arrivals, [1_000_005, 2_000_005, 3_000_005]);
+        assert_eq!(tally.losses, 2);
+    }
+
     /// Otherwise a link could stay silent for seconds after the faults have ended.
     #[test]
     fn once_healed_nothing_waits_behind_a_straggler() {
@@ -184,11 +258,11 @@ mod tests {
         let mut tally = Tally::default();
         let mut network = Network::draw(&mut rng, Faults::All);
         network.late_ppm = 1_000_000;
-        let most = (0..100).flat_map(|_| network.send(&mut rng, &mut tally, 0, 1, 0)).max();
+        let most = (0..100).flat_map(|_| network.send(&mut rng, &mut tally, [0, 1], 100, 0)).max();
         network.heal();
         let soon = 400_000 + network.links[0][1].jitter_ns;
         assert!(most.is_some_and(|most| most > soon), "no straggler was made: {most:?}");
-        let arrivals: Vec<_> = network.send(&mut rng, &mut tally, 0, 1, 0).collect();
+        let arrivals: Vec<_> = network.send(&mut rng, &mut tally, [0, 1], 100, 0).collect();
         assert!(matches!(arrivals[..], [at] if at <= soon), "sent after the faults: {arrivals:?}");
     }
 }

@@ -1,24 +1,25 @@
-//! Passes the pieces of long data to `order`, and notes which readers take long transactions.
+//! Passes pieces of data to `order`, and notes which readers take long transactions.
 //!
 //! **Not here**: joining the pieces (`order::uploads`), and ending pages before long data (`order::queries`).
-use ordain_types::Refusal;
+use ordain_types::{DATA_MAX, Refusal};
 use ordain_wire::client::ToServerMessages;
-use ordain_wire::data::reads_long;
 use ordain_wire::data::send::SendView;
+use ordain_wire::data::{missing, reads_long};
 
 use super::{Ingress, Source, set_request, timing};
 use crate::messages::Reply;
 
 impl Ingress {
-    /// R-UPLOAD: passes a piece of long data to `order`, since no slot holds the whole.
+    /// R-UPLOAD: passes a piece of data to `order`, which joins the pieces.
     #[inline(never)]
-    pub(super) fn on_long_piece(
+    pub(super) fn on_piece(
         &mut self,
         reply: Reply,
         piece: &SendView<'_>,
         next: &mut ToServerMessages<'_>,
         source: Source,
     ) {
+        self.metrics.data_pieces.add((piece.total <= DATA_MAX).into());
         let mut timed = next.take_timed();
         // The last piece stands for its request, since it usually completes it.
         if piece.offset + piece.bytes.len() == piece.total {
@@ -38,6 +39,11 @@ impl Ingress {
         });
         debug_assert!(pushed.is_ok(), "the ring has a free slot");
     }
+}
+
+/// Where the replies go for the sender of a piece, whose datagram has this body.
+pub(super) fn to_uploader(reply: Reply, body: &[u8]) -> Reply {
+    if missing::is_asked_for(body) { Reply { extras: reply.extras.with_upload_acks(), ..reply } } else { reply }
 }
 
 /// Where the pages go for a reader of whole transactions, whose datagram has this body.

@@ -3,8 +3,8 @@
 //! - `authenticate` checks each datagram: its MAC, its address (`address_validation`; meanwhile it waits in
 //!   `unvalidated`), and whether it is a copy (`connection`).
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
-//! - `reassembly` joins short data that comes in pieces, and `runs` requests that follow each other.
-//! - `long_data` passes on the pieces of longer data, and notes which readers take it.
+//! - `runs` joins requests that follow each other.
+//! - `long_data` passes on data that comes in pieces, and notes which readers take long data.
 //! - `timing` times a sample of the requests, and `traffic` counts and probes each client.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
 //!
@@ -34,9 +34,7 @@ use ordain_protocol::ledger::Seen;
 use ordain_stats::cells::Run;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
-use ordain_types::{
-    DATA_MAX, Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Span, Timestamp,
-};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, SessionId, Span, Timestamp};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::answer_run::AnswerRun;
 use ordain_wire::auth::{is_monitor, principal_id};
@@ -56,10 +54,9 @@ use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, Full, OVERHEAD, PAYLOA
 use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
 use self::heavy_hitters::{HeavyHitters, RESERVE_ONE_IN};
-use self::long_data::to_reader;
+use self::long_data::{to_reader, to_uploader};
 use self::path_mtu::PathMtus;
 use self::query_quota::QueryRing;
-use self::reassembly::Reassembly;
 use self::reply_packer::{Packet, Packets};
 pub use self::status::About;
 use self::timing::{Recipient, Sampler};
@@ -80,7 +77,6 @@ pub(crate) mod heavy_hitters;
 mod long_data;
 mod path_mtu;
 mod query_quota;
-mod reassembly;
 mod reply_packer;
 mod runs;
 mod status;
@@ -94,8 +90,8 @@ pub const PROOF_BYTES: usize = Addresses::BYTES
     + Traffic::BYTES
     + Unvalidated::BYTES
     + DATAGRAMS * (size_of::<(Reply, Challenge)>() + size_of::<(Reply, Connection)>());
-/// Memory for datagrams that wait for space in the ring, or for the rest of their data.
-pub const BACKLOG_BYTES: usize = Backlog::BYTES + Reassembly::BYTES;
+/// Memory for datagrams that wait for space in the ring.
+pub const BACKLOG_BYTES: usize = Backlog::BYTES;
 /// Memory for the quotas of queries, for each slot of their ring.
 pub(crate) const QUOTA_BYTES: usize = QueryRing::SLOT_BYTES;
 /// How soon the role checks again for space in the ring, if no answer wakes it.
@@ -198,7 +194,6 @@ pub struct Ingress {
     path_mtus: PathMtus,
     unvalidated: Unvalidated,
     backlog: Backlog,
-    reassembly: Reassembly,
     challenges: Vec<(Reply, Challenge)>,
     connections: Vec<(Reply, Connection)>,
     pages: Consumer<PageSlot>,
@@ -245,7 +240,6 @@ impl Ingress {
             path_mtus: PathMtus::new(),
             unvalidated: Unvalidated::new(),
             backlog: Backlog::new(body_max(payload_max)),
-            reassembly: Reassembly::new(),
             challenges: Vec::with_capacity(DATAGRAMS),
             connections: Vec::with_capacity(DATAGRAMS),
             pages: setup.pages,
@@ -357,7 +351,7 @@ impl Ingress {
                 ToServer::Request(request) if is_connected => {
                     self.on_request(reply, &request, &[], &mut messages, source)
                 }
-                ToServer::Send(send) if is_connected => self.on_send(reply, &send, &mut messages, source),
+                ToServer::Send(send) if is_connected => self.on_send(reply, &send, body, &mut messages, source),
                 ToServer::Request(request) | ToServer::Send(SendView { request, .. }) => {
                     self.refuse_without_connection(reply, request.request);
                 }
@@ -442,23 +436,19 @@ impl Ingress {
     }
 
     #[inline(never)]
-    fn on_send(&mut self, reply: Reply, send: &SendView<'_>, next: &mut ToServerMessages<'_>, source: Source) {
+    fn on_send(
+        &mut self,
+        reply: Reply,
+        send: &SendView<'_>,
+        body: &[u8],
+        next: &mut ToServerMessages<'_>,
+        source: Source,
+    ) {
         if send.is_whole() {
             self.on_request(reply, &send.request, send.bytes, next, source);
-            return;
+        } else {
+            self.on_piece(to_uploader(reply, body), send, next, source);
         }
-        if send.total > DATA_MAX {
-            self.on_long_piece(reply, send, next, source);
-            return;
-        }
-        let mut reassembly = std::mem::take(&mut self.reassembly);
-        let mut arrival = source.arrival;
-        if let Some(whole) = reassembly.add(&reply, send, &mut arrival.is_overtaken) {
-            self.on_send(reply, &whole, next, Source { arrival, ..source });
-        }
-        self.metrics.data_pieces.add(1);
-        self.metrics.reassemblies_evicted.set(reassembly.evicted());
-        self.reassembly = reassembly;
     }
 
     /// A monitor may ask for the status, and for a session, which takes no memory and lets its requests be refused by

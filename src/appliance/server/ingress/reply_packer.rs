@@ -208,7 +208,7 @@ impl Packets {
             trust: Trust::Unproved,
             grant: 0,
             extras: Extras::default(),
-            offer: Extras::offer(aes_mac::is_accelerated()).with_aegis(),
+            offer: Extras::offer(aes_mac::is_accelerated()).with_aegis().with_upload_acks(),
             nonces: ordain_keys::nonces(),
             body_max: 0,
             is_narrow: false,

@@ -87,6 +87,7 @@ impl Intake {
                 taken += popped;
             }
         }
+        uploads::acknowledge(replica, out);
         arrivals.end(|arrived_at, count| record_wait(replica, now.local.since(arrived_at), count, out));
         out.metrics.under_way_high.raise(wide(replica.requests_in_flight()));
         taken
@@ -149,7 +150,7 @@ fn take(
     }
 }
 
-/// Handles a piece of long data, and submits its request if that is whole now.
+/// Handles a piece of data, and submits its request if that is whole now.
 #[inline(never)]
 fn take_piece(
     replica: &mut Replica<Waiter>,
@@ -167,7 +168,7 @@ fn take_piece(
     let is_timed = slot.want == Want::TimedPiece;
     let waiter = Waiter { is_timed: is_timed || waiter.is_timed, ..waiter };
     let in_flight_before = if is_timed { begin_timing(replica, &slot, out) } else { 0 };
-    runs::submit_long(replica, now, &slot, &data, waiter, out);
+    runs::submit_joined(replica, now, &slot, &data, waiter, out);
     if is_timed {
         note_timed_submission(replica, in_flight_before, out);
     }

@@ -47,9 +47,9 @@ pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot
     }
 }
 
-/// Submits a request with long data, which belongs to no run. `slot` has one of its pieces.
+/// Submits a request whose data has come in pieces, and which so belongs to no run. `slot` has one of its pieces.
 #[inline(never)]
-pub(super) fn submit_long(
+pub(super) fn submit_joined(
     replica: &mut Replica<Waiter>,
     now: Now,
     slot: &RequestSlot,

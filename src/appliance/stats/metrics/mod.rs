@@ -358,8 +358,6 @@ blocks! {
         data_too_long: Counter, "";
         /// Payload pieces from clients whose network path cannot carry a request in one datagram.
         data_pieces: Counter, "";
-        /// Requests that were evicted while still missing a piece. Their clients retry.
-        reassemblies_evicted: Counter, "";
         /// Addresses of clients that were evicted by others before they expired.
         addresses_evicted: Counter, "";
         /// Datagrams that do not support address validation: those of operators' commands, and ends of sessions.

@@ -342,11 +342,11 @@ with_counters! {
         late_retries_answered: Counter, "";
         /// Late retries that were dropped because too many waited for the archive.
         late_retries_dropped: Counter, "";
-        /// Pieces of large payloads that clients have sent.
+        /// Pieces of payloads that clients have sent.
         upload_pieces: Counter, "";
-        /// Requests with a large payload whose pieces have all arrived.
+        /// Requests whose payload came in pieces, and was complete. A retry counts again.
         uploads_completed: Counter, "";
-        /// Uploads of large payloads that found no free buffer, and were refused as `overloaded`.
+        /// Uploads that found no free buffer, and were refused as `overloaded`.
         uploads_refused: Counter, "";
         /// Uploads that were refused as `data_too_long`, because their payload exceeds `write.data_max`.
         uploads_too_long: Counter, "";

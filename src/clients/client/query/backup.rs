@@ -7,7 +7,8 @@ use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, Refusal, Span};
 use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::client::ToClient;
-use ordain_wire::transfer::{RttEstimator, Transfer};
+use ordain_wire::congestion::RttEstimator;
+use ordain_wire::transfer::Transfer;
 
 use super::error::QueryError;
 use super::link::Heard;
@@ -20,10 +21,9 @@ const SHRINK_AFTER: Span = Span::secs(1);
 /// How much a backup asks of the server and of the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// It gives way as soon as the round trips grow, since clients' requests wait behind its own.
+    /// It keeps few requests waiting at the server and on the path, since those of clients wait behind them.
     Gentle,
-    /// It gives way only to loss and to refusals. A snapshot must be sent faster than new records arrive, and on a long
-    /// path a few milliseconds of jitter keep a gentle one below that.
+    /// It gives way only to loss and to refusals, since a snapshot must be sent faster than new records arrive.
     Urgent,
 }
 

@@ -8,8 +8,9 @@
 use std::ops::Range;
 
 use ordain_types::{LocalTime, OrderNo, Span};
+use ordain_wire::congestion::RttEstimator;
 use ordain_wire::records::{Lookup, Query, RECORD_HEAD_LEN, RECORD_PART_LEN, RecordsView};
-use ordain_wire::transfer::{RttEstimator, Transfer};
+use ordain_wire::transfer::Transfer;
 
 use super::pages::{Broken, Joiner, Record};
 

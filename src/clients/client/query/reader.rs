@@ -271,7 +271,7 @@ impl Reader {
     }
 
     pub(super) fn server_timeout(&self) -> Span {
-        let for_retries = Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS);
+        let for_retries = Span::new(self.range_read.transfer.round_trip().timeout(0).get() * TIMEOUTS);
         self.timeouts.wait_for(self.server()).max(for_retries)
     }
 
@@ -337,19 +337,19 @@ impl Reader {
         loop {
             let now = clock::monotonic();
             let give_up_at = advanced_at.plus(self.server_timeout()).min(begun.plus(time_left));
-            if now >= retry.due(&self.range_read.transfer.round_trip) {
+            if now >= retry.due(self.range_read.transfer.round_trip()) {
                 self.ask_for(&[Query { id, limit, lookup }])?;
                 retry.sent(now);
                 copies_sent = copies_sent.saturating_add(1);
             }
-            let retry_at = retry.due(&self.range_read.transfer.round_trip);
+            let retry_at = retry.due(self.range_read.transfer.round_trip());
             let heard = self.receive(give_up_at.min(retry_at), &mut |_, view| {
                 if view.id() == id {
                     page.add(view, records);
                 }
             })?;
             if page.whole.is_some() {
-                retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
+                retry.answered(clock::monotonic(), self.range_read.transfer.round_trip_mut());
                 self.stale_refusals = 0;
                 return Ok(page.whole);
             }
@@ -369,13 +369,13 @@ impl Reader {
                 }
                 // The PROOF that answers a challenge has the effect of a repeated query.
                 Received::Challenge => {
-                    retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
+                    retry.answered(clock::monotonic(), self.range_read.transfer.round_trip_mut());
                     retry.sent(clock::monotonic());
                 }
                 // A new piece is progress, unlike a duplicate. `receive` has already asked for the next.
                 Received::Piece if self.pieces_received() != pieces_seen => {
                     pieces_seen = self.pieces_received();
-                    retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
+                    retry.answered(clock::monotonic(), self.range_read.transfer.round_trip_mut());
                     advanced_at = clock::monotonic();
                     retry.sent(advanced_at);
                 }
@@ -521,6 +521,7 @@ impl Reader {
                         Step::Ignore => {}
                         Step::Continue(read) => {
                             let reply_max = PAGE_SIZES[self.page_size];
+                            self.range_read.transfer.part_arrived(clock::monotonic(), page.from.number);
                             self.link.send_reads(server, self.instance, reply_max, |body| read.put(body))?;
                             heard = Received::Piece;
                         }

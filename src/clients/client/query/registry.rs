@@ -577,14 +577,14 @@ impl Reader {
         let until = clock::monotonic().plus(self.server_timeout().min(time_left));
         loop {
             let now = clock::monotonic();
-            if now >= retry.due(&self.range_read.transfer.round_trip) {
+            if now >= retry.due(self.range_read.transfer.round_trip()) {
                 self.send(|body| message.put(body))?;
                 retry.sent(now);
             }
-            let due = retry.due(&self.range_read.transfer.round_trip);
+            let due = retry.due(self.range_read.transfer.round_trip());
             match self.receive(until.min(due), &mut |_, _| {})? {
                 Received::Backlogs(reply) if reply.head.id == message.id => {
-                    retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
+                    retry.answered(clock::monotonic(), self.range_read.transfer.round_trip_mut());
                     return Ok(Received::Backlogs(reply));
                 }
                 refused @ Received::Refused(_) => return Ok(refused),

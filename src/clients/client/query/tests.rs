@@ -176,7 +176,7 @@ fn every_record_comes_once_and_in_order_with_few_slots_and_heavy_loss() {
 #[test]
 fn a_stalled_server_gets_no_flood() {
     let mut range_read = RangeRead::new(100);
-    range_read.transfer.round_trip.sample(Span::micros(50));
+    range_read.transfer.round_trip_mut().sample(Span::micros(50));
     range_read.begin(7, ORDER, 1..10_000);
     let times = (0..10_000).map(|step| NOW.plus(Span::micros(100 * step)));
     let sent: usize = times.map(|now| std::iter::from_fn(|| range_read.query(now)).count()).sum();

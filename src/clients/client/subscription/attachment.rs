@@ -2,8 +2,8 @@
 
 use ordain_session::sans_io::path_mtu::SizeLimit;
 use ordain_types::{LocalTime, ServerId, Span};
+use ordain_wire::congestion::RttEstimator;
 use ordain_wire::data::read::Transactions;
-use ordain_wire::transfer::RttEstimator;
 
 /// The timeout until a round trip is measured.
 const INITIAL_TIMEOUT: Span = Span::millis(5);

@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 
 use ordain_types::{LocalTime, OrderNo, ParticipantSeq, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::command::{Change, Declined};
+use ordain_wire::congestion::RttEstimator;
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsView};
 use ordain_wire::data::cursor::CursorId;
-use ordain_wire::transfer::RttEstimator;
 
 use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use ordain_session::shared::batch::{Batch, split};
 use ordain_session::shared::bookmark::{Bookmark, Position};
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use ordain_wire::congestion::RttEstimator;
 use ordain_wire::data::read::{Cursor, Transactions};
 use ordain_wire::history::Landmark;
 use ordain_wire::transaction::TransactionView;
-use ordain_wire::transfer::RttEstimator;
 
 /// A shorter batch is copied out of the stream's buffer, which then need not be allocated anew.
 const HAND_OVER_MIN: usize = 4_096;

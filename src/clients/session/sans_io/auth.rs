@@ -52,10 +52,16 @@ impl Authenticator {
         self.offers[server.index()] = Extras::of(datagram);
     }
 
-    /// The extensions in the server's latest datagram. They only choose the cheaper MAC and cipher, and every server
-    /// opens all of those, so it does no harm if they are out of date.
+    /// The extensions in the server's latest datagram. If they are out of date, a datagram is more expensive than it
+    /// need be, or an upload stalls and is retried.
     pub(super) const fn offered(&self, server: ServerId) -> Extras {
         self.offers[server.index()]
+    }
+
+    /// Whether a server acknowledges the pieces of long data. One that was never heard is expected to.
+    pub(super) fn acknowledges_pieces(&self, server: ServerId) -> bool {
+        let offered = self.offered(server);
+        offered.has_upload_acks() || offered == Extras::default()
     }
 
     /// How to authenticate a body of this length for a server that supports `offered`.

@@ -69,6 +69,10 @@ impl BandwidthDelay {
         self.since = now;
     }
 
+    pub(super) const fn round_trip(&self) -> Option<Span> {
+        self.round_trip
+    }
+
     /// How many requests may be in flight beyond the credit.
     pub(super) const fn requests(&self) -> u32 {
         self.requests

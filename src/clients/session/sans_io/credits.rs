@@ -14,9 +14,8 @@
 //! **Large answers** would overflow this client's socket long before a server is full. The kernel would drop them, and
 //! a retry may find the record expired. So each server has a share of the socket's buffer, and gets no request while
 //! its outstanding large answers fill that share.
-//! **Long data** would overflow the server's socket in the same way, since a credit counts requests. One lost piece
-//! wastes a whole attempt. So a server gets no request while it has [`LONG_BYTES_MAX`] of this client's long data
-//! (R-LONG-RETRY).
+//! **Long data** would wait in this client until it times out, since a credit counts requests. So a server gets no
+//! request while this client has [`LONG_BYTES_MAX`] more for it than the path holds (R-UPLOAD).
 //! **Invariants.** No other limit applies to a server that sends no credit.
 //! **Not here**: which server a request goes to (`retries`).
 
@@ -33,7 +32,7 @@ const FLOOR: u32 = 64;
 const NO_LIMIT: u32 = u32::MAX;
 /// Answers up to this length are not counted: the limit on requests in flight bounds them well enough.
 const SMALL: usize = 256;
-/// About what a server queues for one sender without refusing a piece: eight of the longest requests.
+/// Eight of the longest requests. That is also about what a server of 0.1.5 takes in one burst.
 const LONG_BYTES_MAX: usize = 512_000;
 
 /// The bytes of the socket's buffer that the answer to a request needs.
@@ -52,6 +51,8 @@ pub(super) struct Credits {
     answers_max: usize,
     /// The bytes of their long data.
     long_bytes: usize,
+    /// The limit on those.
+    long_bytes_max: usize,
     /// The latest credit, plus the bandwidth-delay product; `None` if the server sends no credit.
     credit: Option<u32>,
     /// When that credit arrived.
@@ -72,6 +73,7 @@ impl Credits {
             // One answer is always allowed.
             answers_max: answers_max.max(1),
             long_bytes: 0,
+            long_bytes_max: LONG_BYTES_MAX,
             credit: None,
             updated: LocalTime::default(),
             limit: NO_LIMIT,
@@ -119,10 +121,15 @@ impl Credits {
         self.long_bytes -= len;
     }
 
+    /// The path to the server holds this many bytes of long data.
+    pub(super) const fn set_path_bytes(&mut self, bytes: usize) {
+        self.long_bytes_max = LONG_BYTES_MAX + bytes;
+    }
+
     /// Whether the bytes in flight, in either direction, allow no further request.
     #[inline]
     fn is_out_of_bytes(&self) -> bool {
-        self.answers >= self.answers_max || self.long_bytes >= LONG_BYTES_MAX
+        self.answers >= self.answers_max || self.long_bytes >= self.long_bytes_max
     }
 
     /// How many requests may certainly join those in flight, if no answer needs more than `answer_bytes`.

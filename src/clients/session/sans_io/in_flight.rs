@@ -143,8 +143,8 @@ pub(super) enum Queue {
     Nowhere,
     /// Waiting to be sent to the server in `asked`.
     Out,
-    /// Between two bursts of an attempt at the server in `asked` (`data`).
-    Paused,
+    /// Its long data is on its way to the server in `asked` (`data`).
+    Uploading,
     /// Waiting for an answer from the server in `asked`, at this backoff level. At level `CONFIRMING`, waiting
     /// for that server to confirm or correct its provisional answer.
     Wait(u8),
@@ -159,7 +159,7 @@ pub(super) enum Queue {
 impl Queue {
     /// Whether a server has the request, or is about to get it.
     pub(super) const fn is_at_server(self) -> bool {
-        matches!(self, Self::Out | Self::Paused | Self::Wait(_) | Self::Sessionless)
+        matches!(self, Self::Out | Self::Uploading | Self::Wait(_) | Self::Sessionless)
     }
 }
 
@@ -186,6 +186,19 @@ pub(super) enum SecondPlace {
     Allowed,
 }
 
+/// How far the attempt of a request with long data has come, while it is [`Queue::Uploading`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Upload {
+    /// A piece was sent, so the attempt is counted.
+    pub(super) has_begun: bool,
+    /// The last byte was sent, at which a server submits data that it has from an earlier attempt.
+    pub(super) has_sent_end: bool,
+    /// It sends bytes that the server has had and dropped, so that server may have submitted them.
+    pub(super) is_sent_anew: bool,
+    /// The level of backoff at which it waits afterwards.
+    pub(super) level: u8,
+}
+
 /// A request. It begins a cache line, or its last bytes could lie in one more line than [`Pool::warm`] loads.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
@@ -209,11 +222,10 @@ pub(super) struct InFlight {
     pub(super) is_timed: bool,
     pub(super) depth: u8,
     pub(super) participants: u8,
-    /// The length of its data, and how much of that the attempt being written has sent in pieces.
+    /// The length of its data, and how much of short data the attempt being written has sent in pieces.
     pub(super) data_len: u16,
     pub(super) data_sent: u16,
-    /// Where in the data that attempt has begun. From the end, it goes on at the first byte.
-    pub(super) data_start: u16,
+    pub(super) upload: Upload,
     /// The limit on data that the last refusal `data_too_long` has named; 0 if it has named none.
     pub(super) data_max: u16,
     /// Whether any attempt went in pieces.
@@ -231,15 +243,13 @@ pub(super) struct InFlight {
     pub(super) sent: LocalTime,
     /// Latest send.
     pub(super) resent: LocalTime,
-    /// When the latest attempt times out, or its pause ends.
+    /// When the latest attempt times out.
     pub(super) expires: LocalTime,
     /// The server first asked.
     pub(super) first: ServerId,
     /// The server asked last, or to be asked next.
     pub(super) asked: ServerId,
     pub(super) attempts: u32,
-    /// Attempts that have got neither an answer nor a refusal in time.
-    pub(super) timeouts: u8,
     /// Where the latest attempt ended in its datagram: a lower bound on the datagram's length.
     pub(super) datagram_len: u16,
     /// Attempts at the current server since it was chosen.
@@ -302,25 +312,10 @@ impl InFlight {
         if self.has_long_data() { self.data_len as usize } else { 0 }
     }
 
-    /// How many ordinary requests an attempt counts as in the retry budget: one for each full-sized piece.
+    /// How many ordinary requests an attempt that sends all its data counts as: one for each full-sized piece.
     #[inline(always)]
     pub(super) fn pieces(&self) -> u32 {
         u32::try_from(self.long_len().div_ceil(DATA_MAX)).map_or(1, |pieces| pieces.max(1))
-    }
-
-    /// Whether it has needed no more attempts than ordinary loss explains. That is two for long data, since one of its
-    /// many datagrams is often lost. But an urgent second attempt has the smallest size, and so vouches for no other.
-    pub(super) fn has_needed_few_attempts(&self) -> bool {
-        let is_loss_forgiven = self.has_long_data() && !self.is_urgent;
-        self.attempts <= if is_loss_forgiven { 2 } else { 1 }
-    }
-
-    /// The next bytes of its data that the attempt being written must send in a row.
-    pub(super) fn unsent_data(&self) -> std::ops::Range<usize> {
-        let len = usize::from(self.data_len);
-        let start = usize::from(self.data_start);
-        let next = start + usize::from(self.data_sent);
-        if next < len { next..len } else { next - len..start }
     }
 
     /// Servers that may have admitted an attempt: they were asked, and are not known to have refused every attempt.
@@ -418,8 +413,8 @@ impl InFlight {
 
     /// The send time of the attempt that this server is answering, or of an earlier one; `None` if unknown.
     pub(super) fn asked_at(&self, server: ServerId) -> Option<LocalTime> {
-        if server == self.asked && !self.retried.contains(server) {
-            // This server has got only the latest attempt, whose time is `resent`.
+        if server == self.asked && (self.attempts == 1 || !self.retried.contains(server)) {
+            // This server has got only the latest attempt, whose time is `resent`. An upload may have repeated pieces.
             Some(self.resent)
         } else if server == self.first {
             // This server has got the very first attempt, whose time is `sent`, and perhaps later ones.

@@ -16,7 +16,7 @@
 //! | `types` | `mod` | configuration, requests and events; the steps of a turn |
 //! | `in_flight` | `send` | the pool of requests; packing them into datagrams |
 //! | | `submit_run` | submitting many requests of one session in one step |
-//! | | `data` | requests with data: pieces and pacing |
+//! | `long_data`, `uploader` | `data` | requests with data; uploading long data in acknowledged pieces |
 //! | `sessions` | `handshake` | windows of request numbers; OPEN and END |
 //! | `credits`, `bandwidth_delay` | | flow control, the source of backpressure |
 //! | `backoff`, `retry_budget` | `retries` | which server gets a request, and when it is retried or fails over |
@@ -59,6 +59,7 @@ mod sender_order;
 mod server_health;
 mod sessions;
 pub(crate) mod types;
+mod uploader;
 
 pub use self::machine::Machine;
 pub use self::types::RefusedSession;

@@ -14,12 +14,9 @@
 //! the size on the paths that they took drops to that of their last attempt. A large answer is lost in the same way, so
 //! the second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of
 //! any does the same, as does one that may be the last before the deadline, or that the others wait for.
-//! **Long data** takes so many datagrams that ordinary loss often hits one. So only its third attempt is evidence
-//! (R-LONG-RETRY), or an urgent second one. Servers may refuse such data at any piece, even if only a short one
-//! arrives, so no refusal confirms a size. If they do not take such data at all, a timeout before the refusal suggests
-//! that a whole attempt was lost, which counts as a round.
-//! **A path in doubt** has had a round, or has dropped by one step. Pieces and most other data fit the first step, so
-//! their first retry would be lost like the first attempt. On such a path it is urgent, and has the smallest size.
+//! **Long data** needs none of this, since its pieces are acknowledged and probed (`uploader`).
+//! **A path in doubt** has had a round, or has dropped by one step. Most data fits the first step, so its first retry
+//! would be lost like the first attempt. On such a path it is urgent, and has the smallest size.
 //! **A sender that keeps its order** retries only its oldest request, alone, and all that it sends behind a loss is
 //! wasted. So both sizes drop to the smallest as soon as a follower is lost a second time.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
@@ -140,9 +137,9 @@ pub(super) struct PathMtu {
 }
 
 impl PathMtu {
-    /// Records the reply, from any server, to a request with data that took this path.
+    /// Records the reply, from any server, to a request with short data that took this path.
     pub(super) fn on_data_arrived(&mut self, flight: &InFlight, now: LocalTime) {
-        if flight.has_needed_few_attempts() {
+        if flight.attempts <= 1 {
             // Data of this length gets through, so the earlier losses had another cause.
             if flight.data_len >= self.round_len {
                 self.rounds = 0;
@@ -157,28 +154,11 @@ impl PathMtu {
         }
     }
 
-    /// Records a refusal, from any server, of long data that took this path. One short piece may have caused it, so it
-    /// clears no evidence.
-    pub(super) fn on_long_data_refused(&mut self, flight: &InFlight, now: LocalTime) {
-        if !flight.has_needed_few_attempts() {
-            self.on_data_arrived(flight, now);
-        }
-    }
-
     /// Whether this path is in doubt, and only the smallest size would shorten the datagrams of an unanswered request.
     pub(super) fn calls_for_smallest(&self, flight: &InFlight) -> bool {
         let is_in_doubt = self.rounds > 0 || self.outbound.level == 1;
         let is_between_steps = (PAYLOAD_MIN + 1..=STEPS[0]).contains(&usize::from(flight.datagram_len));
-        // For long data, `datagram_len` tells only of the last piece.
-        is_in_doubt && (flight.has_long_data() || (flight.data_len > 0 && is_between_steps))
-    }
-
-    /// Records that a server does not take long data that took this path, which it says at any piece.
-    pub(super) fn on_piece_refused(&mut self, flight: &InFlight, now: LocalTime) {
-        if flight.timeouts > 0 {
-            // The piece may have been a short one, so only the smallest size is known to work.
-            self.count_round(flight, TO_SMALLEST, now);
-        }
+        is_in_doubt && flight.data_len > 0 && is_between_steps
     }
 
     /// Counts a round of loss, if the request shows a new one. After [`ROUNDS`] in a row, the size drops by `steps`.
@@ -270,18 +250,6 @@ mod tests {
             (limit.limit(FULL, false), limit.limit(600, false), limit.limit(590, false)),
             (PAYLOAD_MIN, PAYLOAD_MIN, 590)
         );
-    }
-
-    #[test]
-    fn only_an_answer_to_long_data_clears_the_doubt_about_its_path() {
-        let now = LocalTime::new(9);
-        let first_attempt = InFlight { data_len: 4_100, was_cut: true, attempts: 1, ..InFlight::default() };
-        let mut mtu = PathMtu::default();
-        mtu.on_data_arrived(&InFlight { attempts: 3, ..first_attempt }, now);
-        mtu.on_long_data_refused(&first_attempt, now);
-        assert!(mtu.calls_for_smallest(&first_attempt));
-        mtu.on_data_arrived(&first_attempt, now);
-        assert!(!mtu.calls_for_smallest(&first_attempt));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! A retry at the server that already has the request is merged with it and is cheap: it costs [`HERE`]. A retry at
 //! another server creates an entry that all servers must process: it costs [`ELSEWHERE`]. An answer earns [`ANSWER`].
-//! A request with long data costs and earns that much for each piece (R-LONG-RETRY).
+//! Long data earns that much for each piece, and costs as much at a server of 0.1.5, which gets all pieces again.
 //!
 //! **Limits**: the budget is capped at [`CAPACITY`]. One retry at a time is free, so that a client whose requests
 //! were all lost can continue. The next follows its reply, or [`FREE_EVERY`] without one.

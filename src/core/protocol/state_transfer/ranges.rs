@@ -8,8 +8,9 @@ use alloc::vec;
 use core::ops::Range;
 
 use ordain_types::{LocalTime, Span};
+use ordain_wire::congestion::RttEstimator;
 use ordain_wire::peer::{Snap, SnapRange};
-use ordain_wire::transfer::{RttEstimator, Transfer};
+use ordain_wire::transfer::Transfer;
 use ordain_wire::{BodyWriter, Few, Full};
 
 use crate::interface::settings::Settings;
@@ -83,7 +84,7 @@ impl Ranges {
     }
 
     pub(super) fn round_trip(&mut self) -> &mut RttEstimator {
-        &mut self.window.round_trip
+        self.window.round_trip_mut()
     }
 
     /// Prepares for what follows a snapshot's first datagram.

@@ -9,9 +9,9 @@ use alloc::boxed::Box;
 use core::fmt;
 
 use ordain_types::{Incarnation, Instance, LocalTime, ServerId, Span, mutate};
+use ordain_wire::congestion::RttEstimator;
 use ordain_wire::peer::{Snap, SnapRequest};
 use ordain_wire::snapshot::{Moment, Row, rows};
-use ordain_wire::transfer::RttEstimator;
 
 use super::lagging::{Lag, RETRY_MIN};
 use super::ranges::{Buffered, RangeRequests, Ranges};

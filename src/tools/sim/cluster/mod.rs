@@ -138,7 +138,7 @@ impl Cluster {
         let ends = [from.server(), to.server()];
         let distance_ns: u64 = ends.into_iter().flatten().map(|index| self.machines[index].distance_ns).sum();
         let [source, target] = ends.map(|server| server.unwrap_or(OUTSIDE));
-        for arrival in self.network.send(&mut self.rng, &mut self.tally, source, target, self.now) {
+        for arrival in self.network.send(&mut self.rng, &mut self.tally, [source, target], bytes.len(), self.now) {
             self.sent += 1;
             self.transit.insert((arrival + distance_ns, self.sent), datagram());
         }

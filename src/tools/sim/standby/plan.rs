@@ -43,6 +43,8 @@ pub(super) struct Plan {
     pub(super) has_long_data: bool,
     /// Servers lose their power, journals fail, clocks are wrong, and the network loses, repeats and delays datagrams.
     pub(super) has_server_faults: bool,
+    /// Links may have a limited bandwidth.
+    pub(super) may_limit_links: bool,
     /// Another cursor of the whole order may share the follower's backlog.
     pub(super) has_audit: bool,
     pub(super) encryption: Encryption,
@@ -64,6 +66,7 @@ impl Plan {
         data_max: 1_024,
         has_long_data: false,
         has_server_faults: false,
+        may_limit_links: false,
         has_audit: false,
         encryption: Encryption::Off,
     };
@@ -89,6 +92,7 @@ impl Plan {
             has_archives: rng.u32(0..3) > 0,
             has_long_data: rng.u32(0..3) == 0,
             has_server_faults: rng.bool(),
+            may_limit_links: true,
             has_audit: rng.u32(0..5) == 0,
             encryption: pick(rng, &[Encryption::Off, Encryption::Off, Encryption::Required]),
             ..usual
@@ -108,7 +112,10 @@ impl Plan {
             has_drift: self.has_server_faults,
             ..Options::draw(&mut rng)
         };
-        let network = Network::draw(&mut rng, if self.has_server_faults { Faults::All } else { Faults::None });
+        let mut network = Network::draw(&mut rng, if self.has_server_faults { Faults::All } else { Faults::None });
+        if self.may_limit_links {
+            network.draw_bandwidths(schedule.seed);
+        }
         Cluster::new(settings, options, network, rng)
     }
 }

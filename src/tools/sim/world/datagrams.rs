@@ -170,7 +170,8 @@ impl World {
             self.tally.too_long += 1;
             return;
         }
-        for at in self.network.send(&mut self.rng, &mut self.tally, server, receiver, self.now) {
+        for at in self.network.send(&mut self.rng, &mut self.tally, [server, receiver], datagram.bytes.len(), self.now)
+        {
             self.enqueue(at, Event::Arrive { server: receiver, datagram: datagram.clone() });
         }
     }

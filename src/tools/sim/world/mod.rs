@@ -253,6 +253,9 @@ impl World {
         let mut network = Network::draw(&mut rng, schedule.faults);
         let mut workload = Workload::draw(&mut rng, schedule.faults);
         let production = Production::draw(schedule, &mut settings, &mut workload);
+        if production.is_some() {
+            network.draw_bandwidths(schedule.seed);
+        }
         let storm = storms::draw(schedule, &mut settings, &mut workload);
         let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
         let conditions = Conditions::draw(schedule, &mut settings);

@@ -97,7 +97,7 @@ impl Waiting {
     /// Submits it as `slot` has it, which may differ from its own in the token.
     fn submit_as(&self, slot: &RequestSlot, replica: &mut Replica<Waiter>, now: Now, out: &mut Out) {
         match &self.long_data {
-            Some(data) => runs::submit_long(replica, now, slot, data, self.waiter, out),
+            Some(data) => runs::submit_joined(replica, now, slot, data, self.waiter, out),
             None => runs::submit(replica, now, slot, self.waiter, out),
         }
     }

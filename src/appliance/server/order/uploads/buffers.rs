@@ -1,20 +1,22 @@
-//! The buffers in which long data is joined, and who gets one (R-UPLOAD-BUFFER).
+//! The buffers in which pieces of data are joined, and who gets one (R-UPLOAD-BUFFER).
 //!
 //! **Why a newcomer waits.** If it evicted an upload that still grows, slow senders would displace each other for ever.
-//! **Invariants**: only pieces of one request from one address are joined. A piece is used once, so a request is
-//! submitted no more often than it was sent, and an attempt that loses a piece here does not complete by itself.
-//! **Limits**: [`BUFFERS`] buffers, and [`PER_PRINCIPAL`] of them for one principal. Nothing is allocated.
+//! **Invariants**: only pieces of one request from one address are joined. A request is submitted again only if its
+//! client has sent some byte again, so an attempt that loses a piece here does not complete by itself.
+//! **Limits**: [`BUFFERS`] buffers, the last [`SHARE`] of them for principals with fewer than that. Nothing is
+//! allocated.
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{LONG_DATA_MAX, LocalTime, Span, TxId};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, LocalTime, Span, TxId};
 
 use super::coverage::Coverage;
 use crate::messages::{Reply, RequestSlot};
 
 pub(super) const BUFFERS: usize = 32;
-const PER_PRINCIPAL: usize = 8;
+const SHARE: usize = 8;
 /// An upload that has not grown for this long yields its buffer.
 const STALL_TIMEOUT: Span = Span::secs(1);
 
@@ -38,12 +40,17 @@ impl UploadId {
     }
 }
 
+/// Whether the sender of a piece is told which bytes are missing, and sends only those again.
+pub(super) fn is_acknowledged(slot: &RequestSlot) -> bool {
+    slot.reply.extras.has_upload_acks() && slot.piece().total > DATA_MAX
+}
+
 /// What a newcomer would destroy by taking a buffer, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Contents {
     Nothing,
-    /// The data was submitted. The buffer stays with its request, because a retry may complete the data before its
-    /// last pieces arrive. Those would otherwise occupy a new buffer.
+    /// The data was submitted. The buffer stays with its request, so that a retry need not bring the data again, and
+    /// late pieces occupy no new buffer.
     Submitted,
     Unfinished,
 }
@@ -61,6 +68,7 @@ pub(super) struct Whole {
 pub(super) struct Buffer {
     id: Option<UploadId>,
     contents: Contents,
+    begun_at: LocalTime,
     grown_at: LocalTime,
     is_retry: bool,
     is_overtaken: bool,
@@ -73,6 +81,7 @@ impl Buffer {
         Self {
             id: None,
             contents: Contents::Nothing,
+            begun_at: LocalTime::default(),
             grown_at: LocalTime::default(),
             is_retry: false,
             is_overtaken: false,
@@ -86,33 +95,41 @@ impl Buffer {
         Arc::strong_count(&self.data) > 1
     }
 
+    fn is_busy(&self) -> bool {
+        self.contents == Contents::Unfinished || self.is_held()
+    }
+
     fn may_yield(&self, now: LocalTime, is_settled: impl Fn(RequestKey) -> bool) -> bool {
         if self.is_held() {
             return false;
         }
         let Some(id) = self.id.filter(|_| self.contents == Contents::Unfinished) else { return true };
         let has_stopped = now.since(self.grown_at) >= STALL_TIMEOUT;
+        // The few pieces of short data follow each other at once, and every retry sends them all.
+        let is_short = id.total <= DATA_MAX;
         // A client that gets no answer soon turns to another server, and never sends the missing piece here.
-        has_stopped || is_settled(id.key)
+        has_stopped || is_short || is_settled(id.key)
     }
 
     /// Gives the buffer to another request, and returns what it had.
-    fn begin(&mut self, id: UploadId) -> Contents {
+    fn begin(&mut self, now: LocalTime, id: UploadId) -> Contents {
         let data = Arc::get_mut(&mut self.data).expect("a buffer that is held does not yield");
         // The old bytes may stay, since the data is whole only when each has been replaced.
         data.resize(id.total, 0);
         self.id = Some(id);
-        self.count_anew(id.total);
+        self.begun_at = now;
+        self.coverage.reset(id.total);
+        self.is_retry = false;
+        self.is_overtaken = false;
         std::mem::replace(&mut self.contents, Contents::Unfinished)
     }
 
-    fn count_anew(&mut self, total: usize) {
-        self.coverage.reset(total);
-        self.is_retry = false;
-        self.is_overtaken = false;
+    /// The bytes of its request that have not come.
+    pub(super) fn missing(&self) -> impl Iterator<Item = Range<usize>> {
+        self.coverage.gaps(self.data.len())
     }
 
-    /// Takes a piece of its request. Returns the request if nothing else was missing.
+    /// Takes a piece of its request. Returns the request if it is to be submitted now.
     pub(super) fn add(&mut self, now: LocalTime, slot: &RequestSlot) -> Option<Whole> {
         let piece = slot.piece();
         let range = piece.offset..piece.offset + piece.bytes.len();
@@ -122,17 +139,24 @@ impl Buffer {
         }
         self.is_retry |= slot.is_retry;
         self.is_overtaken |= slot.arrival().is_overtaken;
+        let is_last_of_retry = slot.is_retry && range.end == piece.total;
         let new_bytes = self.coverage.add(range);
         if new_bytes > 0 {
             self.grown_at = now;
         }
-        if !self.coverage.is_complete() {
+        // Data that was whole before is submitted once more for each retry, which ends with the last byte.
+        let is_due = self.coverage.is_complete() && (new_bytes > 0 || is_last_of_retry);
+        if !is_due {
             return None;
         }
-        let whole = Whole { data: Arc::clone(&self.data), is_retry: self.is_retry, is_overtaken: self.is_overtaken };
         self.contents = Contents::Submitted;
-        self.count_anew(piece.total);
-        Some(whole)
+        if !is_acknowledged(slot) {
+            // Its sender repeats all pieces in each attempt, and expects each attempt to be submitted at most once.
+            self.coverage.reset(piece.total);
+        }
+        let is_retry = std::mem::take(&mut self.is_retry);
+        let is_overtaken = std::mem::take(&mut self.is_overtaken);
+        Some(Whole { data: Arc::clone(&self.data), is_retry, is_overtaken })
     }
 }
 
@@ -163,10 +187,19 @@ impl Buffers {
         is_settled: impl Fn(RequestKey) -> bool,
     ) -> Option<Contents> {
         let is_own = |buffer: &Buffer| buffer.id.is_some_and(|other| other.key.principal == id.key.principal);
-        let has_its_share = self.0.iter().filter(|buffer| is_own(buffer)).count() >= PER_PRINCIPAL;
-        let permitted = self.0.iter_mut().filter(|buffer| !has_its_share || is_own(buffer));
+        let busy = self.0.iter().filter(|buffer| buffer.is_busy());
+        let has_its_share = busy.clone().filter(|buffer| is_own(buffer)).count() >= SHARE;
+        // Beyond its share, a principal must leave the last buffers to others, and may only replace its own uploads.
+        let must_replace = has_its_share && busy.count() >= BUFFERS - SHARE;
+        let permitted = self.0.iter_mut().filter(|buffer| !must_replace || (is_own(buffer) && buffer.is_busy()));
         let yielding = permitted.filter(|buffer| buffer.may_yield(now, &is_settled));
         let cheapest = yielding.min_by_key(|buffer| (buffer.contents, buffer.grown_at))?;
-        Some(cheapest.begin(id))
+        Some(cheapest.begin(now, id))
+    }
+
+    /// For how long the newest of the unfinished uploads has had its buffer.
+    pub(super) fn since_last_newcomer(&self, now: LocalTime) -> Span {
+        let unfinished = self.0.iter().filter(|buffer| buffer.contents == Contents::Unfinished);
+        unfinished.map(|buffer| now.since(buffer.begun_at)).min().unwrap_or_default()
     }
 }

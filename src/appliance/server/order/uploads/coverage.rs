@@ -43,6 +43,30 @@ impl Coverage {
         added
     }
 
+    /// The missing bytes of `total`, in ascending order.
+    pub(super) fn gaps(&self, total: usize) -> impl Iterator<Item = Range<usize>> {
+        // The usual upload is complete, and needs no search.
+        let mut next = if self.is_complete() { total } else { 0 };
+        std::iter::from_fn(move || {
+            let start = self.first_set(next, |word| !word).filter(|start| *start < total)?;
+            next = self.first_set(start, |word| word).unwrap_or(total);
+            Some(start..next)
+        })
+    }
+
+    /// The first byte from `from` on whose bit is set in the words that `map` gives.
+    fn first_set(&self, from: usize, map: impl Fn(u64) -> u64) -> Option<usize> {
+        let mut mask = u64::MAX << (from % WORD);
+        for (index, word) in self.words.iter().enumerate().skip(from / WORD) {
+            let bits = map(*word) & mask;
+            if bits != 0 {
+                return Some(index * WORD + bits.trailing_zeros() as usize);
+            }
+            mask = u64::MAX;
+        }
+        None
+    }
+
     pub(super) const fn is_complete(&self) -> bool {
         self.missing == 0
     }
@@ -66,6 +90,8 @@ mod tests {
                 let missing = present[range.clone()].iter().filter(|is_present| !**is_present).count();
                 assert_eq!(coverage.add(range.clone()), missing);
                 present[range].fill(true);
+                let absent = (0..total).filter(|byte| !present[*byte]);
+                assert!(coverage.gaps(total).flatten().eq(absent));
             }
             assert!(coverage.is_complete());
         }

@@ -79,7 +79,7 @@ impl Machine {
                 }
             }
         }
-        if flight.asked != server || !matches!(flight.queue, Queue::Wait(_) | Queue::Paused) {
+        if flight.asked != server || !matches!(flight.queue, Queue::Wait(_) | Queue::Uploading) {
             return;
         }
         if change == IdChange::ServerRestarted && flight.attempts_here > 1 {

@@ -126,9 +126,8 @@ impl Machine {
                 // It goes as a retry, since only those always name their landmark.
                 flight.attempts = 1;
                 flight.attempts_here = 0;
-                // The questions get no further round if the path drops them all for their size (S363). But long data
-                // is likelier to lose one of its datagrams if those are small.
-                flight.is_urgent |= !flight.has_long_data();
+                // The questions get no further round if the path drops them all for their size (S363).
+                flight.is_urgent = true;
                 flight.sent = flight.sent.min(now);
                 flight.was_held = true;
                 flight.data_sent = 0;

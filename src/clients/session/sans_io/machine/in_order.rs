@@ -121,8 +121,8 @@ impl Machine {
             }
         };
         let Some(head) = self.head() else { return Some(request) };
-        // While the head backs off or pauses, a follower would only be refused as out of turn.
-        let is_head_ahead = head.queue.is_at_server() && head.queue != Queue::Paused;
+        // While the head backs off, a follower would only be refused as out of turn.
+        let is_head_ahead = head.queue.is_at_server();
         let may_follow = is_head_ahead && request.get() - head.request.get() < self.order.window;
         may_follow.then_some(request)
     }
@@ -224,7 +224,7 @@ impl Machine {
 
     fn waits_for(&self, slot: u32, server: ServerId) -> bool {
         let flight = self.pool.get(slot);
-        matches!(flight.queue, Queue::Wait(_)) && flight.asked == server
+        matches!(flight.queue, Queue::Wait(_) | Queue::Uploading) && flight.asked == server
     }
 
     /// A server lacks a request's predecessor.
@@ -239,6 +239,9 @@ impl Machine {
             // The predecessor has its place, but this server has yet to deliver it.
             let level = u8::try_from(attempts).unwrap_or(LEVELS).min(LEVELS);
             self.back_off(slot, now, backoff(LAG, level));
+        } else if self.upload_count > 0 {
+            // An earlier upload repairs its own losses. This request follows again once answers come.
+            self.hold_from(slot);
         } else if attempts == 1 {
             // An earlier request was lost, so go back to the head. Only the refusal of a first attempt shows this: that
             // of a retry may be about a loss that is repaired already. A further loss then shows when a new request is

@@ -53,6 +53,7 @@ use super::types::{
     Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Measured, Proof, RefusalDetails,
     RefusedSession, ServerView, SubmitError,
 };
+use super::uploader::Uploader;
 use crate::instance_quorum::InstanceReports;
 use crate::retry_token::RetryToken;
 
@@ -102,8 +103,10 @@ pub struct Machine {
     pool: Pool,
     /// Requests that are still to be sent, by server.
     out: [List; SERVERS_MAX],
-    /// Requests between two bursts of their long data, by server.
-    paused: [List; SERVERS_MAX],
+    /// Requests whose long data is being uploaded, by server, and how many there are in all.
+    uploading: [List; SERVERS_MAX],
+    upload_count: usize,
+    uploaders: [Uploader; SERVERS_MAX],
     /// Sessions whose OPEN is still to be sent, by server.
     opens: [VecDeque<u32>; SERVERS_MAX],
     /// Sessions whose OPEN was sent, oldest first.
@@ -199,7 +202,9 @@ impl Machine {
             sessions: Sessions::new(homes),
             pool: Pool::new(requests, config.participants_max),
             out: [List::EMPTY; SERVERS_MAX],
-            paused: [List::EMPTY; SERVERS_MAX],
+            uploading: [List::EMPTY; SERVERS_MAX],
+            upload_count: 0,
+            uploaders: std::array::from_fn(|_| Uploader::new()),
             opens: std::array::from_fn(|_| VecDeque::new()),
             opening: VecDeque::with_capacity(config.sessions),
             open_attempts: 0,
@@ -322,6 +327,7 @@ impl Machine {
     ) {
         let Authenticated { datagram, envelope, body } = received;
         self.auth.channel.note(Encryption::of(datagram));
+        self.auth.on_datagram(server, datagram);
         if let Some(challenge) = Challenge::of(body) {
             return self.on_challenge(now, server, challenge);
         }
@@ -365,6 +371,7 @@ impl Machine {
                 }
                 ToClient::Refused(refused) => self.on_refused(now, server, session, &refused, sink),
                 ToClient::Confirmed(confirmed) => self.on_confirmed(server, session, confirmed.request, sink),
+                ToClient::Missing(missing) => self.on_missing(now, server, session, &missing),
                 ToClient::Timing(timing) => self.timings[server.index()] = Some((session, timing)),
                 ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_)
@@ -413,7 +420,6 @@ impl Machine {
         self.credits[server_index].bdp.update(now, self.health[server_index].round_trip());
         self.credits[server_index].on_credit(now, Notice::of(datagram));
         self.latest.expect_within(self.health[server_index].usual_within());
-        self.auth.on_datagram(server, datagram);
         self.mtu[server_index].inbound.on_delivered(datagram.len(), self.config.payload_max);
     }
 
@@ -422,6 +428,9 @@ impl Machine {
         while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
             self.time_out(slot, sink);
         }
+        if self.upload_count > 0 {
+            self.advance_uploads(now);
+        }
         self.detect_silent(now);
         if self.retries_blocked_until <= now {
             self.retries_blocked_until = LocalTime::default();
@@ -429,7 +438,6 @@ impl Machine {
                 self.retry_all_due(server_index, now);
             }
         }
-        self.end_pauses(now);
         self.retry_refused(now);
         self.assign_sessions(now);
         self.send_held(now);
@@ -481,7 +489,10 @@ impl Machine {
         let is_blocked = self.latest.blocks_requests(self.config.servers);
         let has_output = |index: &usize| {
             let opens = self.has_unsent_open(server(*index));
-            (self.out[*index].first().is_some() && !is_blocked) || opens || self.challenges[*index].is_some()
+            let has_request = self.out[*index].first().is_some() && self.may_pass_uploads(server(*index));
+            ((has_request || self.has_piece_ready(server(*index))) && !is_blocked)
+                || opens
+                || self.challenges[*index].is_some()
         };
         (0..self.config.servers).find(has_output).map(server)
     }
@@ -497,7 +508,7 @@ impl Machine {
         let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_timeout()));
         let silent = (0..self.config.servers).map(|server_index| self.silent_at(server_index));
         let others = silent.chain(self.refused_due()).chain(self.backpressure).chain(self.latest.due());
-        let waits = waits.chain(self.pause_due());
+        let waits = waits.chain(if self.upload_count > 0 { self.uploads_due() } else { None });
         waits.chain(age).chain(opening).chain(others).chain(self.order.due).min().unwrap_or(LocalTime::NEVER)
     }
 
@@ -613,7 +624,7 @@ impl Machine {
     fn list(&mut self, queue: Queue, server_index: usize) -> Option<(&mut Links, &mut List)> {
         let list = match queue {
             Queue::Out => &mut self.out[server_index],
-            Queue::Paused => &mut self.paused[server_index],
+            Queue::Uploading => &mut self.uploading[server_index],
             Queue::Wait(level) => &mut self.wait[server_index][usize::from(level)],
             Queue::Refused(level) => &mut self.refused[usize::from(level)],
             Queue::Sessionless => &mut self.sessionless,
@@ -635,6 +646,7 @@ impl Machine {
         if let Queue::Wait(level) = queue {
             self.waits_used[server_index] = self.waits_used[server_index].max(usize::from(level) + 1);
         }
+        self.upload_count += usize::from(queue == Queue::Uploading);
         if queue.is_at_server() {
             self.credits[server_index].enter(answer_bytes);
             self.credits[server_index].add_long_data(long_len);
@@ -652,6 +664,10 @@ impl Machine {
         // A held request is in no list, but may be noted as the first that is held.
         let Some((links, list)) = self.list(queue, server_index) else { return self.unhold(slot) };
         links.remove(list, slot);
+        if queue == Queue::Uploading {
+            self.upload_count -= 1;
+            self.uploaders[server_index].remove(slot);
+        }
         if queue.is_at_server() {
             self.credits[server_index].leave(answer_bytes);
             self.credits[server_index].remove_long_data(long_len);

@@ -1,6 +1,6 @@
 //! Feeds the evidence of attempts and answers into the datagram size of each path.
 
-use ordain_types::{Cause, LocalTime, ServerId};
+use ordain_types::{LocalTime, ServerId};
 use ordain_wire::PAYLOAD_MIN;
 
 use super::Machine;
@@ -29,29 +29,11 @@ impl Machine {
         self.mtu[server.index()].outbound.below(self.config.payload_max, flight.size_steps())
     }
 
-    /// Records what a refusal shows about the paths that its request took.
-    pub(super) fn learn_size_from_refusal(&mut self, now: LocalTime, slot: u32, cause: Option<Cause>) {
-        let flight = self.pool.get(slot);
-        if !flight.has_long_data() {
-            return self.on_data_arrived(now, slot);
-        }
-        // Each piece states the whole length, so one piece is enough for this refusal.
-        let is_never_taken = cause == Some(Cause::DataTooLong);
-        for server in flight.tried {
-            let mtu = &mut self.mtu[server.index()];
-            if is_never_taken {
-                mtu.on_piece_refused(flight, now);
-            } else {
-                mtu.on_long_data_refused(flight, now);
-            }
-        }
-    }
-
-    /// Records an answer or a refusal that shows that the data of a request got through.
+    /// Records an answer or a refusal that shows that the short data of a request got through.
     #[inline]
-    fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
+    pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
         let flight = self.pool.get(slot);
-        if flight.data_len > 0 {
+        if flight.data_len > 0 && !flight.has_long_data() {
             for server in flight.tried {
                 self.mtu[server.index()].on_data_arrived(flight, now);
             }
@@ -77,8 +59,7 @@ impl Machine {
     pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
         let next_retry = now.plus(self.attempt_timeout(server, 1));
         let flight = self.pool.get_mut(slot);
-        // Long data soon drains the budget, and in the smallest datagrams it is likelier to lose one.
-        let do_others_wait = self.budget.is_free_for(slot) && !flight.has_long_data();
+        let do_others_wait = self.budget.is_free_for(slot);
         let may_be_last = next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
         let may_be_too_long = self.mtu[flight.asked.index()].calls_for_smallest(flight);
         flight.is_urgent = do_others_wait || may_be_last || may_be_too_long;
@@ -87,7 +68,7 @@ impl Machine {
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
     pub(super) fn suspect_size(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
-        if flight.has_long_data() && flight.has_needed_few_attempts() {
+        if flight.has_long_data() {
             return;
         }
         let health = &self.health[flight.asked.index()];

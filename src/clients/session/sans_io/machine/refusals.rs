@@ -147,7 +147,7 @@ impl Machine {
         // A question counts as a retry although nothing was lost, so its answer says nothing about the path.
         let is_question = self.order.questions.is_some();
         if !is_question {
-            self.learn_size_from_refusal(now, slot, cause);
+            self.on_data_arrived(now, slot);
         }
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
@@ -361,7 +361,7 @@ impl Machine {
         match flight.queue {
             // This server will not confirm or correct its provisional answer.
             Queue::Wait(CONFIRMING) => self.resend(slot, self.first_healthy(next(server, self.config.servers))),
-            Queue::Wait(_) | Queue::Paused => self.back_off(slot, now, wait),
+            Queue::Wait(_) | Queue::Uploading => self.back_off(slot, now, wait),
             Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Held | Queue::Nowhere => {}
         }
     }

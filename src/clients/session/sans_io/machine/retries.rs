@@ -147,7 +147,7 @@ impl Machine {
     /// waiting for the window that this very request blocks.
     fn opens_for_retry(&self, server: ServerId) -> LocalTime {
         let server_index = server.index();
-        let unsent = [&self.out[server_index], &self.paused[server_index]];
+        let unsent = [&self.out[server_index], &self.uploading[server_index]];
         let is_idle = self.wait[server_index].iter().chain(unsent).all(|list| list.first().is_none());
         if is_idle { self.credits[server_index].opens_when_idle() } else { self.credits[server_index].opens_at() }
     }
@@ -242,8 +242,6 @@ impl Machine {
                 Ok(server) => {
                     self.suspect_size(slot, now);
                     self.note_urgency(slot, server, now);
-                    let flight = self.pool.get_mut(slot);
-                    flight.timeouts = flight.timeouts.saturating_add(1);
                     self.resend(slot, server);
                 }
                 Err(until) => {
@@ -268,7 +266,8 @@ impl Machine {
     fn retry_target(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
         self.check_avoided(now);
         let asked = self.pool.get(slot).asked;
-        let pieces = self.pool.get(slot).pieces();
+        // An upload that is acknowledged repeats only what is missing, and its window limits the load.
+        let pieces = if self.auth.acknowledges_pieces(asked) { 1 } else { self.pool.get(slot).pieces() };
         let target = match self.plan_retry(slot, now) {
             Retry::Wait(until) => return Err(until),
             Retry::Repeat { is_free } => {
@@ -346,9 +345,6 @@ impl Machine {
         if flight.asked != server {
             flight.asked = server;
             flight.attempts_here = 0;
-        }
-        if flight.has_long_data() {
-            self.choose_first_piece(slot);
         }
         self.enqueue(slot, Queue::Out);
     }

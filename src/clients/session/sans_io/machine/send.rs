@@ -8,6 +8,7 @@
 use ordain_types::{Instance, LocalTime, OrderNo, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
+use ordain_wire::connection::Packet;
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
@@ -15,7 +16,6 @@ use ordain_wire::since::put_since;
 use ordain_wire::timing::Timed;
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, PAYLOAD_MIN, Participants, body_max};
 
-use super::data::ends_burst;
 use super::{Machine, next};
 use crate::outbox::{Outbox, Path};
 use crate::sans_io::backoff::{LEVELS, backoff};
@@ -23,10 +23,26 @@ use crate::sans_io::in_flight::{InFlight, Queue};
 use crate::sans_io::types::Choice;
 
 /// What a datagram has stated last. Each value holds for the requests that follow, so only a change is written.
-struct InForce {
-    session: SessionId,
+pub(super) struct InForce {
+    pub(super) session: SessionId,
     landmark: Landmark,
     since: Option<OrderNo>,
+}
+
+impl InForce {
+    /// What holds before the first message of a datagram.
+    pub(super) const fn at_start(packet: Packet) -> Self {
+        Self { session: packet.as_session(), landmark: Landmark::NONE, since: None }
+    }
+}
+
+/// What a datagram carries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cargo {
+    Handshake,
+    Requests,
+    /// Pieces of long data.
+    Pieces,
 }
 
 /// How long one datagram may be, and how it is sealed.
@@ -56,17 +72,18 @@ impl Machine {
         if payload_max < PAYLOAD_MIN {
             return 0;
         }
-        let is_handshake = self.is_handshake_next(server);
-        let framing = self.choose_framing(now, server, payload_max, is_handshake);
+        let cargo = self.choose_cargo(now, server);
+        let framing = self.choose_framing(now, server, payload_max, cargo);
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(framing.payload)]);
-        if is_handshake {
-            self.put_handshake(now, server, &mut body);
-        } else {
-            self.put_requests(now, server, OVERHEAD + framing.nonce_len, &mut body);
-            // The kernel batches only datagrams of equal length, so pad this one.
-            // The pieces of long data have equal lengths already.
-            if !framing.is_retry && self.has_more_for_batch(server) && !self.next_has_long_data(server) {
-                pad(&mut body, body_max(framing.payload));
+        match cargo {
+            Cargo::Handshake => self.put_handshake(now, server, &mut body),
+            Cargo::Pieces => self.put_pieces(now, server, &mut body),
+            Cargo::Requests => {
+                self.put_requests(now, server, OVERHEAD + framing.nonce_len, &mut body);
+                // The kernel batches only datagrams of equal length, so pad this one.
+                if !framing.is_retry && self.has_more_for_batch(server) {
+                    pad(&mut body, body_max(framing.payload));
+                }
             }
         }
         let body_len = body.len();
@@ -76,29 +93,53 @@ impl Machine {
         self.seal_datagram(server, &framing, buf, body_len)
     }
 
-    /// Whether the next datagram to `server` is for OPENs instead of requests.
+    /// Chooses what the next datagram to `server` carries. Short requests go before long data.
     #[inline(always)]
-    fn is_handshake_next(&self, server: ServerId) -> bool {
+    fn choose_cargo(&mut self, now: LocalTime, server: ServerId) -> Cargo {
         let requests_await_probe = self.latest.blocks_requests(self.config.servers);
-        self.has_unsent_open(server) || requests_await_probe
+        if self.has_unsent_open(server) || requests_await_probe {
+            return Cargo::Handshake;
+        }
+        if !self.has_short_request_ready(server) {
+            self.queue_uploads(now, server);
+            if !self.has_short_request_ready(server) {
+                return Cargo::Pieces;
+            }
+        }
+        Cargo::Requests
+    }
+
+    /// Whether the next request in this server's queue may go, and needs no upload.
+    #[inline(always)]
+    fn has_short_request_ready(&self, server: ServerId) -> bool {
+        let is_short = self.out[server.index()].first().is_some_and(|slot| !self.pool.get(slot).has_long_data());
+        is_short && self.may_pass_uploads(server)
     }
 
     /// Whether another datagram to `server` follows, and may leave in one batch with the one just written.
     #[inline(always)]
     fn has_more_for_batch(&self, server: ServerId) -> bool {
-        self.out[server.index()].first().is_some() && !self.sends_alone(server)
+        self.has_short_request_ready(server) && !self.sends_alone(server)
     }
 
     /// Chooses the size, the encryption and the extensions of the next datagram to `server`.
     #[inline(always)]
-    fn choose_framing(&mut self, now: LocalTime, server: ServerId, payload_max: usize, is_handshake: bool) -> Framing {
+    fn choose_framing(&mut self, now: LocalTime, server: ServerId, payload_max: usize, cargo: Cargo) -> Framing {
         // A first attempt has the usual size. A retry is one or two steps smaller, in case the path loses long
         // datagrams.
         let size_steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
         let is_retry = size_steps > 0;
-        // Unanswered OPENs shrink too: by one step for their first two retries, and by two steps from the third.
-        let size_steps = if is_handshake { self.open_attempts.div_ceil(2).max(size_steps) } else { size_steps };
-        let (payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);
+        let size_steps = match cargo {
+            // Unanswered OPENs shrink too: by one step for their first two retries, and by two steps from the third.
+            Cargo::Handshake => self.open_attempts.div_ceil(2).max(size_steps),
+            Cargo::Requests => size_steps,
+            Cargo::Pieces => self.upload_size_steps(server),
+        };
+        let (mut payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);
+        if cargo == Cargo::Pieces && self.auth.acknowledges_pieces(server) {
+            // The acknowledgements show which pieces the path carries, so only the answer's size is in doubt.
+            payload = self.mtu[server.index()].outbound.below(payload_max, 0);
+        }
 
         let offered = self.auth.offered(server);
         let nonce_len = if self.auth.channel.encrypts() { offered.with(Encryption::On).nonce_len() } else { 0 };
@@ -166,17 +207,17 @@ impl Machine {
     /// Each request that is written in full leaves the send queue, and its retry timer starts. `overhead` is the
     /// datagram's length without its body.
     fn put_requests(&mut self, now: LocalTime, server: ServerId, overhead: usize, body: &mut BodyWriter<'_>) {
-        if self.out[server.index()].first().is_none() {
-            return;
-        }
         let packet = self.connections[server.index()].packet();
         let mut requests_left = self.config.requests_per_datagram;
-        let mut in_force = InForce { session: packet.as_session(), landmark: Landmark::NONE, since: None };
+        let mut in_force = InForce::at_start(packet);
         let timeout = self.attempt_timeout(server, 0);
         let mut needs_landmarks = self.check_history_in_doubt(now);
         while requests_left > 0 {
             let Some(slot) = self.out[server.index()].first() else { break };
             let flight = self.pool.get(slot);
+            if flight.has_long_data() {
+                break;
+            }
             let len_before = body.len();
             let is_first = len_before == 0;
             // A landmark holds for the rest of the datagram, so after one each request needs its own.
@@ -203,10 +244,6 @@ impl Machine {
             }
             let is_complete = self.pool.get_mut(slot).note_written(server, bytes);
             if !is_complete {
-                if ends_burst(self.pool.get(slot), bytes) {
-                    self.pause(slot, now);
-                    break;
-                }
                 // The next piece goes into this datagram too, if it fits whole.
                 continue;
             }
@@ -222,7 +259,7 @@ impl Machine {
     /// Whether the servers may have lost transactions that this client has seen: it has had no answer for a while,
     /// which this call notes, or it knows of a loss that the program has not accepted yet.
     #[inline(always)]
-    fn check_history_in_doubt(&mut self, now: LocalTime) -> bool {
+    pub(super) fn check_history_in_doubt(&mut self, now: LocalTime) -> bool {
         let is_unconfirmed = self.latest.check_silence(now);
         is_unconfirmed || self.before_loss.is_some()
     }
@@ -230,7 +267,7 @@ impl Machine {
     /// Writes the messages that precede a request, as far as it needs them. LANDMARK names a transaction that the
     /// server's history must have, SINCE has the retry token's order number, and TIMED asks for the server's timing.
     #[inline(always)]
-    fn put_prefix(
+    pub(super) fn put_prefix(
         &mut self,
         now: LocalTime,
         slot: u32,
@@ -370,15 +407,28 @@ impl Machine {
     /// `timeout` is that of a first attempt.
     #[inline(always)]
     fn note_sent(&mut self, slot: u32, now: LocalTime, timeout: Span, server: ServerId, datagram_len: usize) {
+        let level = self.count_attempt(slot, now, server, datagram_len);
         let flight = self.pool.get_mut(slot);
         let server_index = server.index();
+        flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
+        // It stays at the same server, so the credits do not change.
+        flight.queue = Queue::Wait(level);
+        self.pool.queues.remove(&mut self.out[server_index], slot);
+        self.pool.queues.push_back(&mut self.wait[server_index][usize::from(level)], slot);
+        self.waits_used[server_index] = self.waits_used[server_index].max(usize::from(level) + 1);
+    }
+
+    /// Counts an attempt that is sent now, and returns its level of backoff.
+    #[inline(always)]
+    pub(super) fn count_attempt(&mut self, slot: u32, now: LocalTime, server: ServerId, datagram_len: usize) -> u8 {
+        let flight = self.pool.get_mut(slot);
         let mut level = 0;
         if flight.attempts == 0 {
             flight.sent = now;
         } else {
             self.counters.retries += 1;
             // The first retry at a live server does not raise the backoff level.
-            let is_repeat = flight.attempts_here > 0 && !self.health[server_index].avoid;
+            let is_repeat = flight.attempts_here > 0 && !self.health[server.index()].avoid;
             level = u8::try_from(flight.attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
         }
         flight.attempts += 1;
@@ -386,12 +436,7 @@ impl Machine {
         flight.attempts_here = flight.attempts_here.saturating_add(1);
         flight.datagram_len = u16::try_from(datagram_len).unwrap_or(u16::MAX);
         flight.resent = now;
-        flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
-        // It stays at the same server, so the credits do not change.
-        flight.queue = Queue::Wait(level);
-        self.pool.queues.remove(&mut self.out[server_index], slot);
-        self.pool.queues.push_back(&mut self.wait[server_index][usize::from(level)], slot);
-        self.waits_used[server_index] = self.waits_used[server_index].max(usize::from(level) + 1);
+        level
     }
 }
 

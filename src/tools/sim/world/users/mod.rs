@@ -254,7 +254,7 @@ impl World {
 
     /// When a datagram of or for a user arrives. By the time of a late one, the reason for a refusal may have passed,
     /// or the server may have restarted (S151).
-    fn arrivals(&mut self, from: usize, to: usize) -> impl Iterator<Item = u64> + use<> {
+    fn arrivals(&mut self, from: usize, to: usize, len: usize) -> impl Iterator<Item = u64> + use<> {
         let late = self.is_unlucky(8).then(|| {
             // From 10 ms to 10 s at most. Short schedules are the many, and only see the short delays end.
             let most = 10_000_000 << self.rng.u32(0..=10).min(self.rng.u32(0..=10));
@@ -262,7 +262,7 @@ impl World {
         });
         // Mostly the late datagram is a duplicate. One time in eight, it is the only copy that arrives.
         let is_only_late = late.is_some() && self.rng.u32(0..8) == 0;
-        let usual = self.network.send(&mut self.rng, &mut self.tally, from, to, self.now);
+        let usual = self.network.send(&mut self.rng, &mut self.tally, [from, to], len, self.now);
         usual.filter(move |_| !is_only_late).chain(late)
     }
 
@@ -273,7 +273,7 @@ impl World {
             self.tally.too_long += 1;
             return;
         }
-        for at in self.arrivals(server, OUTSIDE) {
+        for at in self.arrivals(server, OUTSIDE, bytes.len()) {
             self.enqueue(at, Event::Reply { server, user, port, bytes: Rc::clone(bytes) });
         }
     }
@@ -345,7 +345,7 @@ impl World {
 
     /// Passes a user's datagram to the network. Now and then, a copy reaches any server.
     fn send_to_server(&mut self, server: usize, datagram: Datagram) {
-        for at in self.arrivals(OUTSIDE, server) {
+        for at in self.arrivals(OUTSIDE, server, datagram.bytes.len()) {
             self.enqueue(at, Event::Arrive { server, datagram: datagram.clone() });
         }
         if self.is_unlucky(64) {

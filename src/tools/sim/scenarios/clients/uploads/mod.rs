@@ -1,17 +1,17 @@
 //! Long data between users and servers: uploads and their buffers, retries, and readers that cannot take it
-//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-AWAITED, R-LONG-RETRY, R-LONG-PACE, R-READS-LONG).
+//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-AWAITED, R-CONGESTION, R-READS-LONG).
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
+mod links;
 mod refusals;
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use ordain_client::{Ask, Bookmark, Choice, Client, Connector, Options, QueryError, Reader, SendError, SubmitError};
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_types::{Cause, DATA_MAX, Fix, LONG_DATA_MAX, OrderNo, SessionId, Span, TxId};
+use ordain_types::{Cause, DATA_MAX, Fix, LONG_DATA_MAX, OrderNo, Refusal, RequestNo, SessionId, Span, TxId};
 use ordain_wire::auth::principal_id;
 use ordain_wire::bulk::{Extras, Seal};
 use ordain_wire::client::{Refused, ToClient, ToServer, parse_to_server};
@@ -32,9 +32,8 @@ const ONE_SERVER: Setup = setup(&[OFF]);
 const THREE_SERVERS: Setup = setup(&[OFF; 3]);
 /// The buffers of a server, and how many of them one principal may have.
 const BUFFERS: usize = 32;
-const SHARE: usize = 8;
+const SHARE: usize = 24;
 const TWO_PIECES: usize = 2 * DATA_MAX;
-const FIFTY_PIECES: usize = 50 * DATA_MAX;
 
 type Results = Vec<Result<u64, SendError>>;
 
@@ -87,8 +86,8 @@ impl Transit {
         self.sends().any(|(_, send)| is_wanted(&send))
     }
 
-    fn has_last_piece(&self) -> bool {
-        self.has_piece(|piece| piece.offset + piece.bytes.len() == piece.total)
+    fn has_first_piece(&self) -> bool {
+        self.has_piece(|piece| piece.offset == 0)
     }
 }
 
@@ -127,29 +126,25 @@ impl Testbed {
         self.finish([&uploads]);
     }
 
-    /// Begins uploads whose last pieces never arrive, and waits until the others have.
-    fn begin_stuck_uploads(&mut self, count: usize) -> Task<Results> {
-        let uploads = self.begin_burst(count, TWO_PIECES);
-        let user = uploads.user;
-        self.lose(move |datagram| datagram.is_from_user(user) && datagram.has_last_piece());
+    /// Begins uploads whose first pieces never arrive, and waits until the others have. Each has a process of its own,
+    /// since a sender repairs its losses before it begins further uploads.
+    fn begin_stuck_uploads(&mut self, count: usize) -> Vec<Task<Results>> {
+        let uploads: Vec<_> = (0..count).map(|_| self.begin_burst(1, TWO_PIECES)).collect();
+        let users: Vec<_> = uploads.iter().map(|upload| upload.user).collect();
+        self.lose(move |datagram| datagram.has_first_piece() && users.iter().any(|user| datagram.is_from_user(*user)));
         self.run_until("the first attempts", |it| it.lost.len() >= count);
         self.run(MS);
         uploads
     }
 
     /// Heals the network, and waits until all these uploads have their places.
-    fn finish<const COUNT: usize>(&mut self, uploads: [&Task<Results>; COUNT]) {
+    fn finish<'a>(&mut self, uploads: impl IntoIterator<Item = &'a Task<Results>>) {
         self.heal();
         for upload in uploads {
             for result in self.join(upload) {
                 result.unwrap();
             }
         }
-    }
-
-    /// Loses the second piece of every first attempt.
-    fn lose_a_piece_of_first_attempts(&mut self) {
-        self.lose(|datagram| datagram.has_piece(|piece| !piece.request.retry && piece.offset == DATA_MAX));
     }
 
     /// Loses the first datagram that brings a user a part of this transaction.
@@ -172,137 +167,20 @@ impl Testbed {
     }
 }
 
-fn only_the_start_of_each_attempt_arrives(cluster: &mut Testbed) -> Result<(), Broken> {
-    const LEN: usize = 12 * DATA_MAX;
-    cluster.turn_long_data_on();
-    let tx = cluster.new_tx();
-    let upload = cluster.spawn(move |connector| send_together(&mut connect(connector), &[tx], LEN));
-    let bytes_sent = Cell::new(0);
-    cluster.lose(move |datagram| {
-        let earlier_in_attempt = bytes_sent.get() % LEN;
-        let bytes: usize = datagram.sends().map(|(_, piece)| piece.bytes.len()).sum();
-        bytes_sent.set(bytes_sent.get() + bytes);
-        bytes > 0 && earlier_in_attempt >= LEN / 3
-    });
-    cluster.run(20 * SECOND);
-    let is_ordered = upload.is_done();
-    cluster.finish([&upload]);
-    hold!(is_ordered, "R-UPLOAD", "the data never became whole");
-    assert!(cluster.read_data(tx) == data_of(tx, LEN));
-    Ok(())
-}
-
-#[test]
-fn a_path_that_drops_the_end_of_each_burst() {
-    passes(ONE_SERVER, only_the_start_of_each_attempt_arrives);
-}
-
-/// What clients send passes a link that drops whatever exceeds its queue or its MTU.
-#[derive(Clone, Copy, Debug)]
-struct SlowLink {
-    bytes_per_ms: usize,
-    queue_bytes: usize,
-    mtu: usize,
-}
-
-impl SlowLink {
-    /// 10 Mbit/s, with a queue of 20 short datagrams.
-    const SHALLOW: Self = Self { bytes_per_ms: 1_250, queue_bytes: 12_000, mtu: 1_500 };
-
-    /// Cuts the path for 300 ms, and then gives an upload three seconds.
-    fn carry_after_outage(self, cluster: &mut Testbed, upload: &Task<Results>) -> Result<(), Broken> {
-        let user = upload.user;
-        cluster.lose(move |datagram| datagram.is_from_user(user) && datagram.has_piece(|_| true));
-        cluster.run(300 * MS);
-        let queued = Rc::new(Cell::new(0));
-        let queue = Rc::clone(&queued);
-        cluster.lose(move |datagram| {
-            if !datagram.is_from_user(user) {
-                return false;
-            }
-            let len = datagram.bytes.len();
-            let fits = len <= self.mtu && queue.get() + len <= self.queue_bytes;
-            if fits {
-                queue.set(queue.get() + len);
-            }
-            !fits
-        });
-        let deadline = cluster.now + 3 * SECOND;
-        while !upload.is_done() && cluster.now < deadline {
-            cluster.run(MS);
-            queued.set(queued.get().saturating_sub(self.bytes_per_ms));
-        }
-        let is_ordered = upload.is_done();
-        cluster.finish([upload]);
-        hold!(is_ordered, "R-LONG-PACE", "the data did not get through {self:?}");
-        Ok(())
-    }
-}
-
-fn send_over(link: SlowLink, cluster: &mut Testbed) -> Result<(), Broken> {
-    cluster.turn_long_data_on();
-    let tx = cluster.new_tx();
-    let upload = cluster.spawn(move |connector| send_together(&mut connect(connector), &[tx], FIFTY_PIECES));
-    link.carry_after_outage(cluster, &upload)?;
-    assert!(cluster.read_data(tx) == data_of(tx, FIFTY_PIECES));
-    Ok(())
-}
-
-#[test]
-fn long_data_gets_through_a_slow_link_with_a_short_queue() {
-    const NARROW: SlowLink = SlowLink { mtu: 600, ..SlowLink::SHALLOW };
-    const SLOWER: SlowLink = SlowLink { bytes_per_ms: 250, queue_bytes: 2_400, ..SlowLink::SHALLOW };
-    let needs_pacing = |script| passes(THREE_SERVERS, script);
-    needs_pacing(|cluster| send_over(SlowLink::SHALLOW, cluster));
-    needs_pacing(|cluster| send_over(NARROW, cluster));
-    needs_pacing(|cluster| send_over(SLOWER, cluster));
-}
-
-#[test]
-fn a_sender_keeps_its_order_while_its_long_data_is_paced() {
-    passes(THREE_SERVERS, |cluster| {
-        cluster.turn_long_data_on();
-        let ids = cluster.new_ids(2);
-        let upload = cluster.spawn(move |connector| {
-            let options = Options { timeout: Span::secs(60), ..Options::default() };
-            let results =
-                send_together(&mut connector.clone().in_order().connect(options).unwrap(), &ids, FIFTY_PIECES);
-            assert!(matches!(results[..], [Ok(2), Ok(3)]), "{results:?}");
-            results
-        });
-        SlowLink::SHALLOW.carry_after_outage(cluster, &upload)
-    });
-}
-
-/// Each retry completes its data before its last pieces arrive.
-fn retries_complete_early(cluster: &mut Testbed) -> Result<(), Broken> {
-    const COUNT: usize = 2 * SHARE;
-    cluster.turn_long_data_on();
-    let completed_before = cluster.roles(A).metrics().uploads_completed.get();
-    cluster.lose_a_piece_of_first_attempts();
-    let ids = cluster.new_ids(COUNT);
-    cluster.call(move |connector| {
-        let mut client = connect(connector);
-        for tx in ids {
-            client.send(tx, &[PARTICIPANT], &data_of(tx, 16 * DATA_MAX)).unwrap();
-        }
-    });
-    assert_eq!(cluster.lost.len(), COUNT);
-    let metrics = cluster.roles(A).metrics();
-    let submissions = metrics.uploads_completed.get() - completed_before;
-    hold!(submissions == COUNT as u64, "R-UPLOAD", "{submissions} submissions of {COUNT} requests");
-    hold!(metrics.uploads_abandoned.get() == 0, "R-UPLOAD-BUFFER", "late pieces have occupied a buffer");
-    Ok(())
-}
-
-#[test]
-fn pieces_complete_no_more_than_one_submission() {
-    passes(ONE_SERVER, retries_complete_early);
-}
-
-#[test]
-fn late_pieces_occupy_no_new_buffer() {
-    passes(ONE_SERVER, retries_complete_early);
+/// Sends the sender of a piece a refusal in its server's name.
+fn refuse(cluster: &mut Testbed, datagram: &Transit, refusal: impl FnOnce(RequestNo) -> Refused) {
+    let (session, piece) = datagram.sends().next().expect("it has a piece");
+    let refused = refusal(piece.request.request);
+    let mut bytes = [0; 128];
+    let mut body = BodyWriter::new(&mut bytes[ENVELOPE_LEN..]);
+    refused.put(&mut body).unwrap();
+    let body_len = body.len();
+    let principal = principal_id(cluster.client_name).unwrap();
+    let envelope = ClientEnvelope { instance: cluster.settings.remembered, principal, session };
+    let key = ordain_client::Cluster::new(Vec::new(), &identity(cluster.client_name)).key;
+    let seal = Seal { key: &key, aes: None, offer: Extras::offer(false).with_aegis().with_upload_acks() };
+    let len = seal.for_client(&mut bytes, &envelope, Notice::default(), body_len);
+    Cluster::send(cluster, datagram.to, datagram.from.address(), &Rc::from(&bytes[..len]));
 }
 
 /// A newcomer finds all buffers of its principal taken by uploads that have just grown, and then grow no more.
@@ -314,9 +192,10 @@ fn newcomer_behind_stuck_uploads(cluster: &mut Testbed) -> Result<(), Broken> {
     let refusals = cluster.roles(A).metrics().uploads_refused.get();
     cluster.run(900 * MS);
     let displaced = cluster.roles(A).metrics().uploads_abandoned.get();
-    cluster.run(300 * MS);
+    // By now the server advises its longest wait, to which the client adds jitter.
+    cluster.run(600 * MS);
     let is_served = newcomer.is_done();
-    cluster.finish([&stuck, &newcomer]);
+    cluster.finish(stuck.iter().chain([&newcomer]));
     hold!(displaced == 0, "R-UPLOAD-BUFFER", "an upload was displaced within a second");
     hold!(refusals == 1, "R-UPLOAD-BUFFER", "{refusals} pieces of one attempt have asked for a buffer");
     hold!(is_served, "R-UPLOAD-BUFFER", "uploads that do not grow keep the newcomer out");
@@ -343,11 +222,12 @@ fn one_principal_cannot_take_all_buffers() {
     passes(ONE_SERVER, |cluster| {
         cluster.turn_long_data_on();
         let greedy = cluster.begin_stuck_uploads(BUFFERS);
+        assert!(cluster.roles(A).metrics().uploads_refused.get() > 0);
         cluster.client_name = "modest";
         let modest = cluster.begin_uploads(1, TWO_PIECES);
         cluster.run(500 * MS);
         let is_served = modest.is_done();
-        cluster.finish([&greedy, &modest]);
+        cluster.finish(greedy.iter().chain([&modest]));
         hold!(is_served, "R-UPLOAD-BUFFER", "another principal had to wait");
         Ok(())
     });
@@ -357,21 +237,27 @@ fn one_principal_cannot_take_all_buffers() {
 fn an_upload_that_another_server_has_ordered_yields_its_buffer() {
     passes(THREE_SERVERS, |cluster| {
         cluster.turn_long_data_on();
-        let ids = cluster.new_ids(SHARE);
-        let failing_over = cluster.spawn(move |connector| {
-            let mut client = connect(connector);
-            let results = send_together(&mut client, &ids, TWO_PIECES);
-            // The ledger knows the outcomes only while the session lasts.
-            ordain_os::poll::pause(Span::secs(1)).unwrap();
-            results
-        });
-        cluster.lose(|datagram| datagram.is_of_server(A) && datagram.has_last_piece());
+        let fail_over = |cluster: &mut Testbed| {
+            let ids = cluster.new_ids(1);
+            cluster.spawn(move |connector| {
+                let mut client = connect(connector);
+                let results = send_together(&mut client, &ids, TWO_PIECES);
+                // The ledger knows the outcomes only while the session lasts.
+                ordain_os::poll::pause(Span::secs(1)).unwrap();
+                results
+            })
+        };
+        let failing_over: Vec<_> = (0..SHARE).map(|_| fail_over(cluster)).collect();
+        // A gets only the second piece, and no probe.
+        let is_second_piece = |piece: &SendView<'_>| piece.offset == DATA_MAX;
+        cluster.lose(move |datagram| datagram.is_of_server(A) && datagram.has_piece(|piece| !is_second_piece(piece)));
         let began = cluster.now;
         cluster.run_until("the failover", |it| it.roles(A).ledger().last_order().get() == 1 + SHARE as u64);
         cluster.run(10 * MS);
+        cluster.heal();
         assert!(cluster.now - began < 900 * MS);
         cluster.send_long(1, TWO_PIECES);
-        cluster.finish([&failing_over]);
+        cluster.finish(&failing_over);
         hold!(cluster.roles(A).metrics().uploads_refused.get() == 0, "R-UPLOAD-BUFFER", "the next upload was refused");
         Ok(())
     });
@@ -512,80 +398,6 @@ fn a_refused_request_is_retried_at_an_avoided_server_that_may_have_admitted_it()
     passes(THREE_SERVERS, lose_attempt_at_cut_off_server);
 }
 
-/// No piece of a flood of the longest data arrives.
-fn flood_into_a_dead_path(cluster: &mut Testbed) -> Result<(), Broken> {
-    cluster.turn_long_data_on();
-    let flood = cluster.begin_burst(12, LONG_DATA_MAX);
-    cluster.lose(|datagram| datagram.has_piece(|_| true));
-    cluster.run_until("the flood", |it| !it.lost.is_empty());
-    cluster.run(120 * MS);
-    let pieces = || cluster.lost.iter().flat_map(Transit::sends).map(|(_, piece)| piece);
-    let begun = pieces().map(|piece| piece.request.tx).collect::<BTreeSet<_>>().len();
-    let retried_bytes: usize = pieces().filter(|piece| piece.request.retry).map(|piece| piece.bytes.len()).sum();
-    let retries = retried_bytes / LONG_DATA_MAX;
-    cluster.finish([&flood]);
-    hold!(begun == 8, "R-LONG-RETRY", "{begun} of the longest requests are in flight");
-    // The first budget pays for one, and one is free in every 50 ms.
-    hold!((1..=4).contains(&retries), "R-LONG-RETRY", "{retries} retries of the longest data");
-    Ok(())
-}
-
-#[test]
-fn retries_of_long_data_are_charged_by_their_pieces() {
-    passes(ONE_SERVER, flood_into_a_dead_path);
-}
-
-#[test]
-fn a_client_limits_the_long_data_that_it_has_in_flight() {
-    passes(ONE_SERVER, flood_into_a_dead_path);
-}
-
-#[test]
-fn a_lost_piece_does_not_shrink_the_datagrams() {
-    const SHORT: usize = 200;
-    passes(ONE_SERVER, |cluster| {
-        cluster.turn_long_data_on();
-        cluster.lose_a_piece_of_first_attempts();
-        let long_ids = cluster.new_ids(4);
-        let short_ids = cluster.new_ids(16);
-        cluster.call(move |connector| {
-            let mut client = connect(connector);
-            for tx in long_ids {
-                client.send(tx, &[PARTICIPANT], &data_of(tx, 4 * DATA_MAX)).unwrap();
-            }
-            assert!(send_together(&mut client, &short_ids, SHORT).iter().all(Result::is_ok));
-        });
-        let with_short_data = cluster.arrived.iter().filter(|datagram| datagram.has_piece(|send| send.total == SHORT));
-        let longest = with_short_data.map(|datagram| datagram.bytes.len()).max().unwrap();
-        hold!(longest > 1_232, "R-LONG-RETRY", "the datagrams have shrunk to {longest} bytes");
-        Ok(())
-    });
-}
-
-/// S358. The path drops all pieces of a first attempt. A retry begins in the middle of the data, and so mostly has a
-/// short piece, which arrives and is refused.
-#[test]
-fn a_client_finds_its_narrow_path_although_its_long_data_is_refused() {
-    const LEN: usize = 4_100;
-    passes(ONE_SERVER, |cluster| {
-        cluster.roles(A).allow_data(3_000);
-        cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
-        let ids = cluster.new_ids(4);
-        let first = ids[0];
-        let last = ids[3];
-        cluster.call(move |connector| {
-            let mut client = connect(&connector.clone().with_payload_max(1_000));
-            for tx in ids {
-                client.send(tx, &[PARTICIPANT], &data_of(tx, LEN)).unwrap_err();
-            }
-        });
-        let was_lost = |tx| cluster.lost.iter().any(|datagram| datagram.has_piece(|piece| piece.request.tx == tx));
-        assert!(was_lost(first));
-        hold!(!was_lost(last), "R-LONG-RETRY", "pieces are still lost after three calls");
-        Ok(())
-    });
-}
-
 /// Makes four calls in a row over a path that carries only the smallest datagrams. Returns how many attempts each lost.
 fn attempts_lost_on_narrow_path(cluster: &mut Testbed, len: usize, options: Options) -> Vec<usize> {
     cluster.turn_long_data_on();
@@ -602,29 +414,13 @@ fn attempts_lost_on_narrow_path(cluster: &mut Testbed, len: usize, options: Opti
     ids.into_iter().map(|tx| cluster.lost.iter().filter(|datagram| begins(datagram, tx)).count()).collect()
 }
 
-fn patient_calls_on_narrow_path<const LEN: usize>(cluster: &mut Testbed) -> Result<(), Broken> {
-    let options = Options { timeout: Span::secs(60), ..Options::default() };
-    let lost = attempts_lost_on_narrow_path(cluster, LEN, options);
-    hold!(lost == [2, 1, 1, 0], "R-LONG-RETRY", "the calls have lost {lost:?} attempts");
-    Ok(())
-}
-
-/// S355. One step down shortens neither a piece nor this short data. After an outage, each timeout can take a second.
+/// S355. One step down does not shorten this data. After an outage, each timeout can take a second.
 #[test]
 fn a_narrow_path_costs_two_attempts_only_once() {
-    passes(ONE_SERVER, patient_calls_on_narrow_path::<800>);
-    passes(ONE_SERVER, patient_calls_on_narrow_path::<4_096>);
-}
-
-/// S355. The deadline is so near that each first retry has the smallest size, and gets through.
-#[test]
-fn urgent_retries_of_long_data_reveal_a_narrow_path() {
     passes(ONE_SERVER, |cluster| {
-        let wait = Span::millis(100);
-        let timeout = Span::millis(300);
-        let options = Options { timeout, notice: (wait, wait), ..Options::default() };
-        let lost = attempts_lost_on_narrow_path(cluster, 4 * DATA_MAX, options);
-        hold!(lost == [1, 1, 1, 0], "R-LONG-RETRY", "the calls have lost {lost:?} attempts");
+        let options = Options { timeout: Span::secs(60), ..Options::default() };
+        let lost = attempts_lost_on_narrow_path(cluster, 800, options);
+        hold!(lost == [2, 1, 1, 0], "R-UPLOAD", "the calls have lost {lost:?} attempts");
         Ok(())
     });
 }

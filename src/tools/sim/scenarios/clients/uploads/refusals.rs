@@ -4,26 +4,14 @@ use super::*;
 /// Refuses a piece as too long, whatever the server knows of its request. Without a `limit`, it
 /// claims to be final.
 fn refuse_as_too_long(cluster: &mut Testbed, datagram: &Transit, limit: Option<u32>) {
-    let (session, piece) = datagram.sends().next().expect("it has a piece");
     let cause = Cause::DataTooLong;
-    let request = piece.request.request;
-    let refused = Refused {
+    refuse(cluster, datagram, |request| Refused {
         request,
         retry_after_us: limit.unwrap_or(0),
         reason: cause.refusal(),
         is_final: limit.is_none(),
         detail: cause.detail(),
-    };
-    let mut bytes = [0; 128];
-    let mut body = BodyWriter::new(&mut bytes[ENVELOPE_LEN..]);
-    refused.put(&mut body).unwrap();
-    let body_len = body.len();
-    let principal = principal_id(cluster.client_name).unwrap();
-    let envelope = ClientEnvelope { instance: cluster.settings.remembered, principal, session };
-    let key = ordain_client::Cluster::new(Vec::new(), &identity(cluster.client_name)).key;
-    let seal = Seal { key: &key, aes: None, offer: Extras::offer(false).with_aegis() };
-    let len = seal.for_client(&mut bytes, &envelope, Notice::default(), body_len);
-    Cluster::send(cluster, datagram.to, datagram.from.address(), &Rc::from(&bytes[..len]));
+    });
 }
 
 #[test]

@@ -1,0 +1,230 @@
+//! Uploads over links that are slow, lossy or narrow (R-UPLOAD, R-CONGESTION).
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::net::{Bandwidth, OUTSIDE};
+
+/// 8 Mbit/s, with a queue of 30 ms.
+const SLOW: Bandwidth = Bandwidth { mbits: 8, queue_bytes: 30_000 };
+
+impl Transit {
+    fn data_len(&self) -> usize {
+        self.sends().map(|(_, piece)| piece.bytes.len()).sum()
+    }
+}
+
+impl Testbed {
+    /// From now on, loses these datagrams, and counts the bytes of data that users send.
+    fn count_data(&mut self, is_lost: impl Fn(&Transit) -> bool + 'static) -> Rc<Cell<usize>> {
+        let sent = Rc::new(Cell::new(0));
+        let counter = Rc::clone(&sent);
+        self.lose(move |datagram| {
+            counter.update(|bytes| bytes + datagram.data_len());
+            is_lost(datagram)
+        });
+        sent
+    }
+
+    fn join_all(&mut self, uploads: &[Task<Results>]) {
+        for upload in uploads {
+            assert!(self.join(upload).iter().all(Result::is_ok));
+        }
+    }
+}
+
+/// Chooses the first datagram with each piece that `is_chosen`.
+fn once(is_chosen: impl Fn(&SendView<'_>) -> bool) -> impl Fn(&Transit) -> bool {
+    let seen = RefCell::new(BTreeSet::new());
+    move |datagram| {
+        datagram.has_piece(|piece| is_chosen(piece) && seen.borrow_mut().insert((piece.request.tx, piece.offset)))
+    }
+}
+
+#[test]
+fn only_the_lost_pieces_are_sent_again() {
+    const LEN: usize = 20 * DATA_MAX;
+    passes(ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        let sent = cluster.count_data(once(|piece| [1, 7, 19].map(|index| index * DATA_MAX).contains(&piece.offset)));
+        let tx = cluster.new_tx();
+        cluster.call(move |connector| send_together(&mut connect(connector), &[tx], LEN).remove(0).unwrap());
+        assert_eq!(cluster.lost.len(), 3);
+        // A probe has one byte.
+        let repeated = (sent.get() - LEN) / DATA_MAX;
+        hold!(repeated == 3, "R-UPLOAD", "{repeated} pieces were sent again");
+        assert!(cluster.read_data(tx) == data_of(tx, LEN));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_retry_does_not_bring_the_data_again() {
+    const LEN: usize = 20 * DATA_MAX;
+    passes(ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        let was_lost = Cell::new(false);
+        let is_answer = |message: &ToClient<'_>| matches!(message, ToClient::Answer(_) | ToClient::Answers(_));
+        let sent = cluster.count_data(move |datagram| datagram.tells(is_answer) && !was_lost.replace(true));
+        let upload = cluster.begin_uploads(1, LEN);
+        cluster.join_all(&[upload]);
+        assert_eq!(cluster.lost.len(), 1);
+        hold!(sent.get() < LEN + 10, "R-UPLOAD", "{} bytes were sent", sent.get());
+        Ok(())
+    });
+}
+
+/// The second case has more senders than the server has buffers.
+#[test]
+fn senders_share_a_slow_link() {
+    const LEN: usize = 32 * DATA_MAX;
+    for senders in [16, 40] {
+        let mut cluster = Testbed::formed(THREE_SERVERS, 0, Default::default());
+        cluster.turn_long_data_on();
+        cluster.network.limit_clients(SLOW);
+        let sent = cluster.count_data(|_| false);
+        let began = cluster.now;
+        let uploads: Vec<_> = (0..senders).map(|_| cluster.begin_uploads(1, LEN)).collect();
+        cluster.join_all(&uploads);
+        let needed = senders * LEN;
+        let took_us = (cluster.now - began) / 1_000;
+        // The link carries a byte in each microsecond. The first windows of so many senders overflow its queue.
+        assert!(sent.get() < 2 * needed && took_us < 2 * needed as u64, "{} bytes in {took_us} us", sent.get());
+    }
+}
+
+#[test]
+fn a_sender_fills_a_long_and_lossy_link() {
+    const COUNT: usize = 30;
+    passes(ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.network.limit_clients(SLOW);
+        cluster.network.lengthen(A, OUTSIDE, 60 * MS);
+        cluster.network.leak(OUTSIDE, A, 20_000, u64::MAX);
+        let sent = cluster.count_data(|_| false);
+        let began = cluster.now;
+        let uploads = cluster.begin_uploads(COUNT, LONG_DATA_MAX);
+        cluster.join_all(&[uploads]);
+        let needed = COUNT * LONG_DATA_MAX;
+        let took_us = (cluster.now - began) / 1_000;
+        hold!(sent.get() < needed + needed / 8, "R-CONGESTION", "{} bytes were sent", sent.get());
+        hold!(took_us < 2 * needed as u64, "R-CONGESTION", "it took {took_us} us");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_sender_keeps_its_order_on_a_lossy_link() {
+    passes(THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.network.limit_clients(SLOW);
+        let sent = cluster.count_data(once(|piece| piece.offset == 9 * DATA_MAX));
+        let ids = cluster.new_ids(8);
+        let results = cluster.call(move |connector| {
+            let options = Options { timeout: Span::secs(60), ..Options::default() };
+            send_together(&mut connector.clone().in_order().connect(options).unwrap(), &ids, 10 * DATA_MAX)
+        });
+        assert!(results.into_iter().map(Result::unwrap).eq(2..10));
+        hold!(sent.get() < 120 * DATA_MAX, "R-UPLOAD", "{} bytes were sent", sent.get());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_short_request_passes_an_upload() {
+    passes(ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.network.limit_clients(SLOW);
+        let [long, short] = [cluster.new_tx(), cluster.new_tx()];
+        let order = cluster.call(move |connector| {
+            let mut client = connect(connector);
+            let ask = Ask { tx: long, participants: &[PARTICIPANT], depth: 0, user: 0 };
+            client.try_send(&ask, &data_of(long, LONG_DATA_MAX)).unwrap();
+            client.send(short, &[PARTICIPANT], b"short").unwrap().order.get()
+        });
+        hold!(order == 2, "R-UPLOAD", "the short request has waited");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_dead_path_gets_one_window_and_then_only_probes() {
+    passes(ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        let flood = cluster.begin_burst(12, LONG_DATA_MAX);
+        let sent = cluster.count_data(|datagram| datagram.has_piece(|_| true));
+        cluster.run_until("the flood", |it| !it.lost.is_empty());
+        cluster.run(50 * MS);
+        let pieces = sent.get() / DATA_MAX;
+        cluster.finish([&flood]);
+        hold!(pieces == 10, "R-CONGESTION", "{pieces} pieces were sent");
+        Ok(())
+    });
+}
+
+#[test]
+fn probes_find_a_narrow_path_within_one_attempt() {
+    passes(THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
+        let ids = cluster.new_ids(2);
+        let second = ids[1];
+        let retries = cluster.call(move |connector| {
+            let mut client = connect(connector);
+            for tx in ids {
+                client.send(tx, &[PARTICIPANT], &data_of(tx, 4 * DATA_MAX)).unwrap();
+            }
+            client.counters().machine.retries
+        });
+        let has_lost_again = cluster.lost.iter().any(|lost| lost.has_piece(|piece| piece.request.tx == second));
+        hold!(retries == 0 && !has_lost_again, "R-UPLOAD", "{retries} retries; lost again: {has_lost_again}");
+        Ok(())
+    });
+}
+
+/// S358. Only a probe arrives, and is refused.
+#[test]
+fn long_data_is_refused_over_a_narrow_path() {
+    passes(ONE_SERVER, |cluster| {
+        cluster.roles(A).allow_data(3_000);
+        cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
+        let upload = cluster.begin_uploads(1, 4 * DATA_MAX);
+        let results = cluster.join(&upload);
+        hold!(matches!(results[..], [Err(SendError::DataTooLong { .. })]), "R-TOO-LONG", "{results:?}");
+        Ok(())
+    });
+}
+
+/// A piece is refused, but the refusal is slow. Meanwhile the piece is sent again, and completes the data.
+#[test]
+fn the_refusal_of_a_piece_that_was_sent_again_proves_nothing() {
+    needs_fix(Fix::CountRepeatedPieces, "was told", ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        let ids = cluster.new_ids(1);
+        let upload = cluster.spawn(move |connector| {
+            let options = Options { insist: false, ..Options::default() };
+            let mut client = connector.connect(options).unwrap();
+            for _ in 0..10 {
+                client.poll(Span::millis(1)).unwrap();
+            }
+            send_together(&mut client, &ids, TWO_PIECES)
+        });
+        let is_answer = |message: &ToClient<'_>| matches!(message, ToClient::Answer(_) | ToClient::Answers(_));
+        let is_first_piece = once(|piece| piece.offset == 0);
+        cluster.lose(move |datagram| is_first_piece(datagram) || datagram.tells(is_answer));
+        cluster.run_until("the place", |it| it.roles(A).ledger().last_order().get() == 2);
+        let piece = std::mem::take(&mut cluster.lost).remove(0);
+        refuse(cluster, &piece, |request| Refused {
+            request,
+            retry_after_us: 5_000,
+            reason: Refusal::Overloaded,
+            is_final: false,
+            detail: 0,
+        });
+        cluster.run(MS);
+        cluster.heal();
+        let results = cluster.join(&upload);
+        hold!(matches!(results[..], [Ok(2)]), "R-REFUSAL", "it has a place, but its sender was told {results:?}");
+        Ok(())
+    });
+}
