@@ -26,6 +26,7 @@ use ordain_wire::client::{
 use ordain_wire::command::Change;
 use ordain_wire::connection::{Connection, Packet};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain_wire::data::find::{Absent, Contents, Find};
 use ordain_wire::data::missing::Missing;
 use ordain_wire::data::read::{Cursor, PAGE_CHARGE, Read, Subscribe, Transactions};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
@@ -143,6 +144,12 @@ fn from_client() -> Vec<Example> {
         example("SEND, the second of two pieces", PACKET, |body| {
             in_session(body).and(send.pieces(43).last().unwrap().put(body))
         }),
+        example("FIND", PACKET, |body| {
+            let RequestView { request, tx, depth, participants, .. } = REQUEST;
+            let contents = Contents::of(participants.iter(), b"");
+            let find = Find { request, tx, contents, after: OrderNo::new(500), landmark: Landmark::NONE, depth };
+            in_session(body).and(find.put(body))
+        }),
         example("REQUEST, after LANDMARK and SESSION", PACKET, |body| {
             Landmark::of(ORDER, TS, TX).put_for(body, SESSION).and(REQUEST.put(body))
         }),
@@ -237,6 +244,7 @@ fn from_server() -> Vec<Example> {
             let [slow_links, slow_disks, slow_peers] = [5, 7, 4].map(ServerSet::from_bits);
             Timing { request, echo: 77, queues, network, disk, peer, slow_links, slow_disks, slow_peers }.put(body)
         }),
+        example("ABSENT", SESSION, |body| Absent { request, through: Landmark::of(ORDER, TS, TX) }.put(body)),
         example("MISSING", SESSION, |body| Missing::put(request, [1_024..2_048, 5_120..9_000].into_iter(), body)),
         example("CONFIRMED", SESSION, |body| Confirmed { request }.put(body)),
         answer("CORRECTED", AnswerKind::Corrected, false),

@@ -16,11 +16,13 @@ use ordain_wire::clock::{ClockMessage, DelayRequest, FollowUp, Sync};
 use ordain_wire::command::{BacklogState, Change, Declined};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody, ConfigRow, RowState};
 use ordain_wire::data::backlog::{Action, Backlog, BacklogsHead};
+use ordain_wire::data::find::{Absent, Contents, Find};
 use ordain_wire::data::missing::Missing;
 use ordain_wire::data::read::{Cursor, Read, Subscribe, Transactions};
 use ordain_wire::data::send::SendView;
 use ordain_wire::frame::{EntryView, FrameView};
 use ordain_wire::header::{Header, HeaderFlags, Held, OwnPart};
+use ordain_wire::history::Landmark;
 use ordain_wire::path::{PathMessage, Piece, Probe, Probed};
 use ordain_wire::peer::{
     Accept, Accepted, Ask, Challenge, ConfigRequest, Exists, Gone, Hello, Join, Offer, Own, PeerMessage, Pledge,
@@ -353,6 +355,12 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
         backlog("BACKLOG add", Action::Change(Change::Add { quota: 1 << 16, seen: 2000 })),
         backlog("BACKLOG remove", Action::Change(Change::Remove { seen: 2000 })),
         backlog("BACKLOG ack", Action::Change(Change::Ack { seq: ParticipantSeq::new(50) })),
+        message("FIND", |body| {
+            let landmark = Landmark { order: OrderNo::new(6), stamp: 0x708 };
+            let (request, after) = (RequestNo::new(41), OrderNo::new(5));
+            let find = Find { request, tx: TxId::new([1; 16]), contents: Contents([2; 16]), after, landmark, depth: 3 };
+            find.put(body).unwrap();
+        }),
         message("STOP", |body| Stop { word: 0x102 }.put(body).unwrap()),
         message("LOOK", |body| Look { nonce: 0xe1, room: 6 }.put(body).unwrap()),
     ]
@@ -423,6 +431,10 @@ pub(crate) fn to_client() -> Vec<(&'static str, Vec<u8>)> {
             page.put(body).unwrap();
         }),
         message("TIMING", |body| timing().put(body).unwrap()),
+        message("ABSENT", |body| {
+            let through = Landmark { order: OrderNo::new(6), stamp: 0x708 };
+            Absent { request: RequestNo::new(41), through }.put(body).unwrap();
+        }),
         message("MISSING", |body| Missing::put(RequestNo::new(0x29), [1..2, 0x304..0x506].into_iter(), body).unwrap()),
         message("DRAINING", |body| put_draining(body).unwrap()),
         message("STOP_WORD", |body| StopWord { word: 0x102 }.put(body).unwrap()),

@@ -22,6 +22,7 @@ use ordain_wire::bulk::Extras;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::OpenedSession;
 use ordain_wire::data::backlog::Backlog;
+use ordain_wire::data::find::{Contents, Find};
 use ordain_wire::data::read::{Read, Subscribe};
 use ordain_wire::data::relay::Relay;
 use ordain_wire::data::send::SendView;
@@ -112,6 +113,8 @@ pub enum Want {
     Piece,
     /// The same, and a TIMING with it.
     TimedPiece,
+    /// The place that a transaction has, if any. The payload is the digest of its contents.
+    Find,
 }
 
 /// A piece of a request's data.
@@ -221,13 +224,6 @@ impl RequestSlot {
         self.has_landmark.then_some(&self.landmark)
     }
 
-    /// The last number that a request may be told, if it was first sent before a restore that may have lost it.
-    #[inline(always)]
-    pub(crate) fn cut(&self) -> Option<OrderNo> {
-        let landmark = *self.landmark()?;
-        (landmark == Landmark::only_through(landmark.order)).then_some(landmark.order)
-    }
-
     #[inline(always)]
     pub(crate) fn set_landmark(&mut self, landmark: Option<Landmark>) {
         self.has_landmark = landmark.is_some();
@@ -311,6 +307,23 @@ impl RequestSlot {
         let (words, _) = self.bytes[PIECE_AT..].as_chunks();
         let bytes = &self.bytes[self.len.into()..self.data_end.into()];
         Piece { total: usize::from_ne_bytes(words[0]), offset: usize::from_ne_bytes(words[1]), bytes }
+    }
+
+    pub(crate) fn set_find(&mut self, find: &Find) {
+        self.want = Want::Find;
+        self.number = find.request.get();
+        self.tx = find.tx;
+        self.depth = find.depth.min(u8::try_from(ordain_types::HISTORY_MAX).unwrap_or(u8::MAX));
+        self.since = Some(find.after);
+        self.set_landmark(Some(find.landmark));
+        self.set_payload(&find.contents.0);
+    }
+
+    /// What [`RequestSlot::set_find`] was given.
+    pub(crate) fn find(&self) -> Find {
+        let contents = Contents(self.payload().try_into().expect("the slot has a FIND"));
+        let after = self.since.unwrap_or_default();
+        Find { request: self.request(), tx: self.tx, contents, after, landmark: self.landmark, depth: self.depth }
     }
 
     pub(crate) const fn is_piece(&self) -> bool {

@@ -66,12 +66,6 @@ impl Ledger {
         self.records.find(tx).is_some_and(|order| self.records.record(order).is_none_or(is_same))
     }
 
-    /// Whether the ledger can tell that a transaction has no place after this number.
-    #[must_use]
-    pub fn is_unknown_since(&self, tx: TxId, since: OrderNo) -> bool {
-        self.remembers_ids_after(since) && !self.has_id(tx)
-    }
-
     /// Whether no id after this number is forgotten. The number may come from a client, and so have any value.
     #[inline]
     #[must_use]

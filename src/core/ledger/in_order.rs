@@ -31,8 +31,8 @@ impl Ledger {
         matches!(self.sessions.recall(row, request), RequestOutcome::Answered(_))
     }
 
-    /// R-LATE: lets a session remember `order` as the answer to a request, after an archive has found the request's
-    /// transaction at that number.
+    /// Lets a session remember `order` as the answer to a request. Only servers of 0.1.5 and earlier order this command,
+    /// for a late retry whose place they have found in their archive.
     pub(super) fn note_place(&mut self, principal: Principal, session: SessionId, request: RequestNo, order: OrderNo) {
         if !(1..=self.last_order().get()).contains(&order.get()) {
             // This ledger has never given that number, so the command is invalid.
@@ -52,32 +52,6 @@ impl Ledger {
     fn is_open(&self, row: u32, request: RequestNo) -> bool {
         self.sessions.is_new(row, request)
             || (!request.is_in_order() && self.sessions.recall(row, request) == RequestOutcome::Open)
-    }
-
-    /// R-LATE: whether the client may be told `order`, the place that an archive has found for its request. `None`
-    /// while the session has not settled the request, so that another copy of it could still get a new number.
-    #[must_use]
-    pub fn agrees_with_session(
-        &self,
-        principal: Principal,
-        session: SessionId,
-        request: RequestNo,
-        order: OrderNo,
-    ) -> Option<bool> {
-        // A session that is missing, or is another principal's, has settled nothing.
-        let row = self.sessions.find(principal, session)?.ok()?;
-        if self.is_open(row, request) {
-            return None;
-        }
-        Some(match self.sessions.recall(row, request) {
-            RequestOutcome::Answered(remembered) => remembered == order,
-            // A refused copy gets no second place, so the archived one may be told. But if the request keeps its
-            // sender's order, the requests after it are out of turn for good, and the client must hear of the failure.
-            RequestOutcome::Refused(..) => !request.is_in_order(),
-            // The session has moved past the request, so no copy is numbered any more. `Open` gets here only for a
-            // request that keeps its sender's order, and was overtaken.
-            RequestOutcome::Open | RequestOutcome::TooOld => true,
-        })
     }
 
     /// What a session remembers of a request.

@@ -51,8 +51,6 @@ pub enum Fix {
     ResetRate,
     /// A late retry is compared with all of the archived data, however long that is.
     CompareDataOfLateRetry,
-    /// Remembered places are dropped when the archive withdraws a file.
-    ForgetPlacesWithChunks,
     /// A peer's fetch is not served from the backlog of the whole order.
     HideBacklogFromPeers,
     /// A number is gone only if the other archives lack it too.
@@ -65,10 +63,8 @@ pub enum Fix {
     ConfirmGoneForEachReader,
     /// An archive changes its revision as soon as it has a number that it has denied to a peer.
     ReviseDenials,
-    /// Its client keeps trying, and does not conclude that it has no place.
-    AwaitArchivesAtGap,
-    /// It does not call a retry from before a restore too old without a look at the archive.
-    HoldRetryAcrossCutWhenAside,
+    /// A client does not send a repeat again whose id the ledger has recognized, even if a search does not find it.
+    KeepTokenOfKnownId,
     /// A server without an archive waits for the first report of a peer that has restarted with one.
     AwaitRestartedArchive,
     /// A reader skips a growing hole only as far as the peers have confirmed it.

@@ -48,8 +48,6 @@ pub enum RemovedRule {
     KeepOldApplicants,
     /// R-JOIN: a learner asks for promotion before its journal holds its state (S274).
     JoinBeforeJournal,
-    /// R-LATE: a request that its session has refused is told a place after its token (S277).
-    PlaceAfterRefusal,
     /// R-CHOOSE: a previously accepted value is not adopted (S10a).
     ForgetAccepted,
     /// R-AGREE: lower ballots are taken too (S10b).
@@ -212,8 +210,6 @@ pub enum RemovedRule {
     NoSignOfLife,
     /// R-DROP-VOTER: a vote cursor is dropped without its replica (S290).
     DropVotesAlone,
-    /// R-LATE: a retry whose record leaves the ledger in flight is not told to ask the archive (S354).
-    RefuseOvertakenRetry,
     /// R-COUNTED: a vote counts whatever its checksum is.
     IgnoreChecksum,
     /// R-COUNTED: a no replaces a pending yes that has read the same verdicts.

@@ -27,7 +27,7 @@ pub const AES_BODY_MIN: usize = 384;
 
 /// A flag that goes with that of SINCE. Every sender sets it, and no receiver reads it.
 const DATA: u8 = 16;
-/// A server's flag for [MISSING](super::data::missing), in the byte after the other flags.
+/// A server's flag for [MISSING](super::data::missing) and [FIND](super::data::find), in the byte after the others.
 const UPLOAD_ACKS: u8 = 1;
 
 /// The extensions that the sender of a datagram supports.

@@ -575,7 +575,7 @@ macro_rules! fixed_message {
             }
 
             #[inline]
-            pub(super) fn read(payload: &[u8]) -> Result<Self, $crate::WireError> {
+            pub(crate) fn read(payload: &[u8]) -> Result<Self, $crate::WireError> {
                 let mut reader = $crate::bytes::Reader::new($kind, payload);
                 let message = Self {
                     $($field: reader.field(stringify!($field))?,)*

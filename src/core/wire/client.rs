@@ -25,6 +25,7 @@ use super::backup::{Backup, BackupRows};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::data::backlog::{Backlog, BacklogsView};
+use super::data::find::{Absent, Find};
 use super::data::missing::Missing;
 use super::data::read::{Read, Subscribe, Transactions};
 use super::data::relay::Relay;
@@ -168,7 +169,8 @@ fixed_message! {
         /// Which request; 0: all of the datagram.
         request: RequestNo,
         /// When to try again, us; 0: no advice. In `forbidden`: the low half of the packet number.
-        /// In `data_too_long`: the most bytes that the cluster takes.
+        /// In `data_too_long`: the most bytes that the cluster takes. With [`Refused::ID_IN_USE`]: the low half of the
+        /// id's order number.
         retry_after_us: u32,
         /// The reason.
         reason: Refusal,
@@ -185,8 +187,7 @@ impl Refused {
     pub const LOST: u8 = 1;
     /// The detail of `not_member` from a server without an archive, for a read that only an archive can answer.
     pub const NO_ARCHIVE: u8 = 2;
-    /// The detail of `not_member` from a member that cannot tell yet whether a late retry has a place, because it does
-    /// not have all transactions after the token.
+    /// The detail of `not_member` from a member that lacks transactions which a FIND needs. Another may have them.
     pub const ARCHIVE_GAP: u8 = 3;
     /// `detail` of `malformed`, beside the codes of [`Fault`]: this principal may not read what it asks for.
     pub const FORBIDDEN: u8 = 9;
@@ -194,15 +195,26 @@ impl Refused {
     pub const BEYOND_CUT: u8 = 1;
     /// `detail` of `window_exceeded`: the order has gone on without the request's landmark.
     pub const ROLLED_BACK: u8 = 2;
-    /// `detail` of `window_exceeded`: this request number is refused for good, since memory no longer reaches back to
-    /// its token. The archive is searched if the transaction comes again under a new number, with the same token.
-    pub const ASK_ARCHIVE: u8 = 3;
-    /// `detail` of `window_exceeded`, in reply to `Landmark::ANY_PLACE`: the request would be refused so in its turn.
-    pub const EXPIRED: u8 = 4;
+    /// `detail` of `window_exceeded`: the ledger lacks the id, but has forgotten ids after the request's token.
+    pub const TOKEN_TOO_OLD: u8 = 3;
+    /// `detail` of `window_exceeded`, in reply to FIND: nobody can tell whether the transaction has a place.
+    pub const UNKNOWN: u8 = 4;
+    /// `detail` of `window_exceeded`: the ledger knows a place for the id, but has dropped its record.
+    pub const ID_IN_USE: u8 = 5;
     /// `detail` of `version`: the client sends a request without a connection, or has come to a long transaction that
     /// it [does not take](super::data::reads_long). A client takes it for the servers' wire version, and so tells its
     /// user to upgrade.
     pub const UPGRADE: u8 = 2;
+
+    /// With [`Refused::ID_IN_USE`], the number after which to look for the place of a request with this token. A repeat
+    /// that has lost its first token brings one that is later than its place.
+    #[must_use]
+    #[expect(clippy::cast_possible_truncation, reason = "the refusal has only the low half of the place")]
+    pub fn start_of_search(&self, token: OrderNo) -> OrderNo {
+        let place_to_token = (token.get() as u32).wrapping_sub(self.retry_after_us).cast_signed();
+        // The distance is negative if the place is after the token.
+        u64::try_from(place_to_token).map_or(token, |back| OrderNo::new(token.get().saturating_sub(back + 1)))
+    }
 
     /// Whether it says that the state of the instance its envelope names is lost.
     #[must_use]
@@ -413,6 +425,8 @@ pub enum ToServer<'a> {
     Backup(Backup),
     /// RELAY.
     Relay(Relay<'a>),
+    /// FIND.
+    Find(Find),
 }
 
 /// A message of a server.
@@ -454,6 +468,8 @@ pub enum ToClient<'a> {
     Answers(AnswerRun<'a>),
     /// MISSING.
     Missing(Missing<'a>),
+    /// ABSENT.
+    Absent(Absent),
 }
 
 fn read_session(payload: &[u8]) -> Result<SessionId, WireError> {
@@ -501,6 +517,7 @@ impl<'a> ToServer<'a> {
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
             Backup::KIND => Self::Backup(Backup::read(payload)?),
             Relay::KIND => Self::Relay(Relay::read(payload)?),
+            Find::KIND => Self::Find(Find::read(payload)?),
             Stop::KIND => Self::Stop(Stop::read(payload)?),
             Backlog::KIND => Self::Backlog(Backlog::read(payload)?),
             _ => return Err(WireError::Unknown { kind }),
@@ -545,6 +562,7 @@ impl<'a> ToClient<'a> {
             BackupRows::KIND => Self::BackupRows(BackupRows::read(payload)?),
             Relay::KIND => Self::Relay(Relay::read(payload)?),
             Missing::KIND => Self::Missing(Missing::read(payload)?),
+            Absent::KIND => Self::Absent(Absent::read(payload)?),
             Timing::KIND => Self::Timing(Timing::read(payload)?),
             StopWord::KIND => Self::StopWord(StopWord::read(payload)?),
             StateView::KIND => Self::State(StateView::read(payload)?),

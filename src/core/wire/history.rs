@@ -43,13 +43,17 @@ impl Landmark {
         Self { order, stamp: ts.get() ^ (hash >> 48) }
     }
 
-    /// Asks, in a sender's order, only whether the servers can still tell if the request has a place.
-    pub const ANY_PLACE: Self = Self::only_through(OrderNo::new(Self::ORDER_MASK));
-
     /// Asks that a request get no place but one at or before a cut.
     #[must_use]
     pub const fn only_through(order: OrderNo) -> Self {
         Self { order, stamp: u64::MAX }
+    }
+
+    /// The cut that it names, if it is from [`Landmark::only_through`].
+    #[inline(always)]
+    #[must_use]
+    pub fn cut(self) -> Option<OrderNo> {
+        (self == Self::only_through(self.order)).then_some(self.order)
     }
 
     /// Whether its transaction is certainly older than `ts`.

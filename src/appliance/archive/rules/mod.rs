@@ -6,7 +6,7 @@
 //! | `gone`, `miss` | which numbers no peer has; what a reader is told of one that is not here (R-GONE) |
 //! | `suspicions` | whether the peers have confirmed that a number is gone (R-GONE) |
 //! | `held` | whether the archives have what cursors need (R-HELD) |
-//! | `late` | what becomes of a retry that is older than the ledger's records (R-LATE) |
+//! | `late` | how the place of a retry is found that is older than the ledger's records (R-LATE) |
 //! | `stall` | whether senders wait for the archives (R-STALL) |
 //! | `holes` | which holes all archives share (R-HOLE) |
 //!

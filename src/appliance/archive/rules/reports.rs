@@ -230,17 +230,6 @@ impl Reports {
         self.matching(|report| report.health.is_readable())
     }
 
-    /// Whether a peer that takes requests has a working archive with all that this one has from `first` on.
-    #[must_use]
-    pub fn has_serving_peer_with(&self, first: OrderNo) -> bool {
-        // A report shows only an archive's newest gap. Older ones are taken to be shared, since archives fill each
-        // other's gaps.
-        let own_from = self.current(self.me).map_or(first, |own| own.report.from);
-        let reaches_back = |report: Report| report.oldest <= first && report.from <= first.max(own_from);
-        let has_all = self.matching(|report| report.health == Health::Working && reaches_back(report));
-        !(has_all & self.writers).without(self.me).is_empty()
-    }
-
     #[must_use]
     pub fn working(&self) -> usize {
         self.matching(|report| report.health == Health::Working).len()

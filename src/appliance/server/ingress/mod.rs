@@ -41,6 +41,7 @@ use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, ToServerMessages, parse_to_server};
 use ordain_wire::connection::{self as wire_connection, Connection};
+use ordain_wire::data::find::Find;
 use ordain_wire::data::relay::Relay;
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
@@ -367,6 +368,7 @@ impl Ingress {
                 ToServer::Backup(backup) => self.on_query(reply, source, since, Reading::Backup(backup)),
                 ToServer::Look(look) => self.on_look(reply, look),
                 ToServer::Relay(relay) => self.on_relay(reply, relay, source),
+                ToServer::Find(find) => self.on_find(reply, &find, source),
                 ToServer::End => self.on_end(reply),
                 ToServer::Query(query) => self.on_query(reply, source, since, Reading::Query(query)),
                 ToServer::Backlog(backlog) => self.on_query(reply, source, since, Reading::Backlog(backlog)),
@@ -570,6 +572,23 @@ impl Ingress {
         if pushed.is_err() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         }
+    }
+
+    /// FIND shares the ring with requests, under the same limits.
+    #[cold]
+    #[inline(never)]
+    fn on_find(&mut self, reply: Reply, find: &Find, source: Source) {
+        if self.room_for_tail(source.is_heavy).is_none() {
+            return self.refuse(reply, find.request, Refusal::Overloaded, 0);
+        }
+        let pushed = self.requests.push_with(|slot| {
+            slot.reply = reply;
+            slot.instance = source.instance;
+            slot.at = source.received_at;
+            slot.is_retry = false;
+            slot.set_find(find);
+        });
+        debug_assert!(pushed.is_ok(), "the ring has room");
     }
 
     fn on_query(&mut self, reply: Reply, source: Source, since: Option<OrderNo>, reading: Reading) {

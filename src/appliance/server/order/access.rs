@@ -21,7 +21,6 @@ pub(super) fn take_rights(replica: &Replica<Waiter>, readers: &mut Readers, out:
         return;
     }
     let Some(old_rights) = out.guard.change(admitted_count(replica)) else { return };
-    out.forget_late_retries();
     give_readers_their_rights(replica, readers, out);
     // The supervisor frees them once this thread lets go. If the readers still shared their list then, this thread
     // would have to free it.

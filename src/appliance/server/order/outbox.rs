@@ -111,11 +111,8 @@ pub(super) struct Out {
     pub(super) journal: Option<Link>,
     /// It exists if this server's archive is on.
     pub(super) feed: Option<Box<archive::feed::Feed>>,
-    /// It exists if any server's archive is on.
-    pub(super) late: Option<archive::retries::LateRetries>,
+    pub(super) lookups: archive::lookups::Lookups,
     pub(super) uploads: Uploads,
-    /// Until this time, even a first attempt is checked for being a late retry.
-    pub(super) expects_repeats_until: LocalTime,
     pub(super) builder: Option<spare_ledger::LedgerBuilder>,
     pub(super) guard: Guard,
     pub(super) tap: Option<Box<dyn Tap>>,
@@ -234,10 +231,8 @@ impl Outbox<Waiter> for Out {
         });
     }
 
-    /// Queues a REFUSED for the client, and forgets the request as a late retry.
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         self.tap_output(|tap| tap.refuse(waiter.into(), refused));
-        self.forget_late_retry(&refused.key);
         if waiter.is_timed && refused.is_final {
             self.timings.forget(refused.key);
         }
@@ -251,6 +246,11 @@ impl Outbox<Waiter> for Out {
             is_final: refused.is_final,
             detail: if lost_instance == Instance::NONE { refused.detail } else { RefusedMessage::LOST },
         };
+        #[expect(clippy::cast_possible_truncation, reason = "the client knows a number nearby")]
+        if let Some(place) = refused.place {
+            // On the wire, this refusal has no delay, and carries the low half of the place in that field.
+            message.retry_after_us = place.get() as u32;
+        }
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => {
                 self.metrics.write_forbidden.add(1);
@@ -531,7 +531,7 @@ impl Out {
     /// Encodes `count` answers, from `answer` on, into the ring to the waiter's ingress, and counts those that do not
     /// fit. Each answer alone would take `answer_slots` slots.
     #[inline(always)]
-    fn queue_answers(&mut self, waiter: Waiter, answer: &Answer<'_>, count: u32, answer_slots: usize) {
+    pub(super) fn queue_answers(&mut self, waiter: Waiter, answer: &Answer<'_>, count: u32, answer_slots: usize) {
         let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
         // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
         let mut has_room = replies.has_room(answer_slots);

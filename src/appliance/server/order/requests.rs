@@ -135,6 +135,7 @@ fn take(
         // These two have no refusal: a session expires anyway, and an asker repeats its question.
         Want::End => {}
         Want::Relay if !may_number => {}
+        Want::Find => out.on_find(slot, waiter),
         Want::Piece | Want::TimedPiece => take_piece(replica, now, slot, waiter, may_number, out),
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),

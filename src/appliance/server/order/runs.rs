@@ -1,19 +1,16 @@
 //! Passes a run of requests to the replica (R-RUN). Wherever it is split, the next request is the head of the rest.
 //!
 //! A *run* is consecutive requests of one session. Its first is the *head*, and the others are its *tail*. A request's
-//! `since` is an order number from before its first attempt. A *late retry* is one of which only an archive can tell
-//! whether it was ordered.
+//! `since` is an order number from before its first attempt.
 //!
 //! **Why `&{ *head }`.** Rare paths get a copy of the head. Its own address is then never taken, so the usual path can
 //! keep it in registers.
 use ordain_protocol::replica::{Now, Replica, Request, Submission};
-use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{OrderNo, Participants, RequestNo, mutate};
+use ordain_types::{Participants, RequestNo};
 use ordain_wire::data::votes;
 use ordain_wire::frame::Tail;
 
 use super::access::{self, Access};
-use super::archive::retries::{FirstStep, late_retry_after};
 use super::{Out, Waiter};
 use crate::messages::{Reply, RequestSlot};
 use crate::rights::Right;
@@ -22,7 +19,7 @@ use crate::rights::Right;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
     Passed,
-    /// It was refused, left to its retry, or held for a search of the archive. It must not be submitted now.
+    /// It was refused, or left to its retry. It must not be submitted now.
     Stopped,
 }
 
@@ -68,8 +65,8 @@ fn first_request(slot: &RequestSlot) -> Request<'_> {
     Request { principal, session, request: slot.request(), tx, participants, depth, instance, is_retry }
 }
 
-/// Submits the head, with as much of the tail as needs no check of its own. Or else the head alone is dropped, refused,
-/// or held for a search of the archive.
+/// Submits the head, with as much of the tail as needs no check of its own. Or else the head alone is dropped or
+/// refused.
 ///
 /// Returns how many requests of the tail went with it. The head is dealt with in any case, so 0 is no failure.
 #[inline(always)]
@@ -92,9 +89,6 @@ fn submit_part(
     if check_rights(replica, now, slot, head, &mut tail, waiter, out) == Check::Stopped {
         return 0;
     }
-    if check_late_retry(replica, now, slot, head, &mut tail, waiter, out) == Check::Stopped {
-        return 0;
-    }
     replica.submit(now, head, tail, waiter, out)
 }
 
@@ -113,20 +107,11 @@ fn check_history(
     out: &mut Out,
 ) -> Check {
     let Some(&landmark) = slot.landmark() else { return Check::Passed };
-    // `&{ *head }` lends a copy, so that the usual path can keep `head` in registers.
-    if let Some(cut_order) = slot.cut() {
+    if landmark.cut().is_some() {
         // A restore may have lost some transactions of the run and kept others, so each is judged by itself.
         tail.limit(0);
-        if let Some(after_order) = search_before_cut(replica, &{ *head }, cut_order, out) {
-            // Only the archive can tell whether the request has survived. If the search finds nothing, the request
-            // comes here again, and is checked below.
-            let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
-            if access == Access::Submit {
-                out.hold_late_retry(replica, now, slot, &{ *head }, FirstStep::SearchAfter(after_order), waiter);
-            }
-            return Check::Stopped;
-        }
     }
+    // `&{ *head }` lends a copy, so that the usual path can keep `head` in registers.
     let fits = replica.check_landmark(now, &{ *head }, landmark, waiter, out);
     if fits { Check::Passed } else { Check::Stopped }
 }
@@ -159,57 +144,4 @@ fn check_rights(
         tail.limit(permitted_count);
     }
     Check::Passed
-}
-
-/// R-LATE: holds the head if it is a late retry. Otherwise ends `tail` before the first request that may be one.
-#[inline(always)]
-fn check_late_retry(
-    replica: &mut Replica<Waiter>,
-    now: Now,
-    slot: &RequestSlot,
-    head: &Submission<'_>,
-    tail: &mut Tail<'_>,
-    waiter: Waiter,
-    out: &mut Out,
-) -> Check {
-    let Some(since) = slot.since else { return Check::Passed };
-    if out.late.is_none() {
-        // No server has an archive to search.
-        return Check::Passed;
-    }
-    // An earlier attempt would have a place after `since`, and the ledger has dropped some records from there on.
-    let is_token_old = since.get() < replica.ledger().retained_from().get().wrapping_sub(1);
-    // A program that has lost its token repeats with a new one, so only the id shows the repeat. Looking up every id
-    // would slow all requests down, so that is done only where repeats are likely.
-    let is_repeat_likely = slot.is_retry || now.local < out.expects_repeats_until;
-    if is_token_old || is_repeat_likely {
-        std::hint::cold_path();
-        if let Some(after_order) = late_retry_after(replica, &{ *head }) {
-            let first_step = if is_token_old || slot.is_retry {
-                FirstStep::SearchAfter(after_order)
-            } else {
-                let Request { principal, session, request, .. } = head.request;
-                FirstStep::of_first_attempt(replica.ledger(), RequestKey { principal, session, request }, after_order)
-            };
-            out.hold_late_retry(replica, now, slot, &{ *head }, first_step, waiter);
-            return Check::Stopped;
-        }
-        // Any of the others may be late.
-        let certainly_new_count =
-            tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
-        tail.limit(certainly_new_count);
-    }
-    Check::Passed
-}
-
-/// R-LATE: if only an archive can tell whether a request has survived a restore, the number after which to look.
-#[cold]
-fn search_before_cut(replica: &mut Replica<Waiter>, head: &Submission<'_>, cut: OrderNo, out: &Out) -> Option<OrderNo> {
-    let has_archive_to_search = out.late.is_some();
-    if !has_archive_to_search {
-        return None;
-    }
-    // A server that takes no requests holds the retry too. Its ledger alone would call the retry too old (S362).
-    mutate!(HoldRetryAcrossCutWhenAside if replica.refuses_all_requests() => return None);
-    late_retry_after(replica, head).filter(|token| *token < cut)
 }

@@ -441,6 +441,7 @@ impl<'a> Plan<'a> {
             + order::relay::Relays::BYTES
             + queries::claims::Claims::BYTES
             + order::uploads::Uploads::BYTES
+            + order::archive::lookups::Lookups::BYTES
             + self.egress().map_or(0, |_| order::egress::BYTES)
             + self.archive_buffers().map_or(0, |buffers| buffers.memory() + ordain_archive::Dir::MEMORY);
         let stats = self.stats_file().memory();

@@ -64,6 +64,11 @@ impl Authenticator {
         offered.has_upload_acks() || offered == Extras::default()
     }
 
+    /// Whether a server reads FIND, or has yet to say what it supports. It announces that with the same flag.
+    pub(super) fn answers_lookups(&self, server: ServerId) -> bool {
+        self.acknowledges_pieces(server)
+    }
+
     /// How to authenticate a body of this length for a server that supports `offered`.
     pub(super) fn seal(&self, offered: Extras, body_len: usize) -> Seal<'_> {
         let aes = if offered.wants_aes(body_len) { self.aes.as_deref() } else { None };

@@ -152,7 +152,7 @@ pub(super) enum Queue {
     Refused(u8),
     /// Waiting for a session: all windows were full, or the servers have forgotten its session.
     Sessionless,
-    /// Waiting for its turn to be sent (`in_order`). It has request number 0 until it needs one.
+    /// Waiting for a lookup (`lookups`), or for its turn (`in_order`). In the latter case it may have the number 0.
     Held,
 }
 
@@ -163,14 +163,15 @@ impl Queue {
     }
 }
 
-/// Whether the servers would refuse a follower as `window_exceeded` in its turn (`expired`).
+/// What is known of a request that may be too late for the ledger (`lookups`). Unless this is `None`, it is held.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Expiry {
+pub(super) enum Lateness {
     #[default]
-    Unasked,
-    Asked,
-    Expired,
-    NotExpired,
+    None,
+    /// The servers are asked for its place.
+    Sought,
+    /// Nobody can tell whether it has one.
+    Unknown,
 }
 
 /// Whether a request may get a second place, if the servers can no longer tell that it has none (`idempotency`).
@@ -212,7 +213,7 @@ pub(super) struct InFlight {
     pub(super) has_token: bool,
     /// The caller has given it a token, so it may be the retry of an earlier call.
     pub(super) has_given_token: bool,
-    pub(super) expiry: Expiry,
+    pub(super) lateness: Lateness,
     pub(super) second_place: SecondPlace,
     /// A server could not tell whether it has a place, because of a gap in its archive.
     pub(super) has_met_gap: bool,
@@ -267,8 +268,6 @@ pub(super) struct InFlight {
     pub(super) last_refusal: Option<RefusalDetails>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
-    /// It has got a new number so that the archive is searched for it, which is done once.
-    pub(super) has_asked_archive: bool,
     /// The ledger has refused its present number as `no_role`, and it has paused since.
     pub(super) has_paused_for_role: bool,
     /// The reassembler's slot for its answer, while that comes in parts.

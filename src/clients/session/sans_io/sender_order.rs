@@ -18,24 +18,8 @@ pub(super) struct SenderOrder {
     /// How many requests may be sent, counted from the head.
     pub(super) window: u64,
     pub(super) first_held: Option<u32>,
-    /// When a server has credit for that one, or the questions go on.
+    /// When a server has credit for that one.
     pub(super) due: Option<LocalTime>,
-    /// The head has failed, and that is reported once these are answered.
-    pub(super) questions: Option<Questions>,
-}
-
-/// The questions whether the followers have expired. `machine::expired` asks them.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Questions {
-    pub(super) server: ServerId,
-    /// The request at which this round goes on.
-    pub(super) next: Option<u32>,
-    /// How many have no answer yet.
-    pub(super) open: u32,
-    /// One was answered in this round.
-    pub(super) has_progress: bool,
-    /// When this round ends, unless an answer comes.
-    pub(super) ends_at: LocalTime,
 }
 
 impl SenderOrder {

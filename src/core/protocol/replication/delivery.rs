@@ -508,7 +508,6 @@ impl<W: Copy> Replica<W> {
                     self.counters.answered += u64::from(count);
                 }
             }
-            DetailedOutcome::Refused(why) if self.leaves_to_archive(key, why) => self.counters.repeats_withheld += 1,
             DetailedOutcome::Refused(why) => {
                 if let Why::Plain(refusal) = why {
                     self.state.participant_expiry.on_refusal(refusal);
@@ -516,7 +515,7 @@ impl<W: Copy> Replica<W> {
                 count_refusal(&mut self.counters, why);
                 let retry_after = retry_after(&self.ledger, why, key.session);
                 let refused = Refused::new(key, why, retry_after, self.flow.credit(share));
-                out.refuse(waiter, &self.pointing_to_archive(refused, why));
+                out.refuse(waiter, &self.explain_lateness(refused, tx, why == Why::TokenTooOld));
             }
         }
         count

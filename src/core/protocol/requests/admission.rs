@@ -13,6 +13,7 @@
 //! and four round trips, or has had no stream for that long. In a sender's order (R-TURN), it admits a request only if
 //! the one before has a place or is in flight here, which saves work but proves nothing.
 use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId, mutate};
+use ordain_wire::client::Refused as RefusedMessage;
 use ordain_wire::data::voting;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
@@ -25,7 +26,7 @@ use super::other_senders::place_for_reader;
 use super::submission::Submission;
 use crate::interface::io::{Now, Outbox, Refused, Request};
 use crate::interface::settings::Settings;
-use crate::ledger::{Ledger, Participants, Why};
+use crate::ledger::{InSession, Ledger, Participants, Why};
 use crate::log::Streams;
 use crate::replica::{Counters, Replica};
 
@@ -54,8 +55,6 @@ enum LandmarkCheck {
     Fits,
     /// The ledger cannot tell before it has delivered a barrier. The request is dropped, and its retry is judged.
     AwaitsBarrier,
-    /// The request only asks whether it has expired, and it has.
-    Expired,
     Refused(Why),
 }
 
@@ -197,10 +196,6 @@ impl<W: Copy> Replica<W> {
         match self.judge_landmark(now, new, landmark) {
             LandmarkCheck::Fits => true,
             LandmarkCheck::AwaitsBarrier => false,
-            LandmarkCheck::Expired => {
-                self.refuse_as_expired(new.request.key(), waiter, out);
-                false
-            }
             LandmarkCheck::Refused(why) => {
                 self.refuse(new.request.key(), waiter, why, Some(NO_DELAY), out);
                 false
@@ -208,26 +203,12 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// R-RESUME: tells a sender that its request is too old. The detail shows that this server has understood the
-    /// question, and has not taken it for a restore's cut.
-    #[cold]
-    fn refuse_as_expired(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
-        let why = Why::from(Refusal::WindowExceeded);
-        count_refusal(&mut self.counters, why);
-        let refused = Refused::new(key, why, Some(NO_DELAY), self.flow.credit_of(key.principal));
-        out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::EXPIRED, ..refused });
-    }
-
     /// Compares a landmark with the ledger, and orders a barrier if only that can tell.
     #[inline]
     fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkCheck {
-        if landmark == Landmark::ANY_PLACE && new.request.request.is_in_order() {
-            return answer_whether_expired(&self.ledger, new);
-        }
         // A request that was first sent before a restore has a special landmark, which names only the restore's cut.
-        let names_only_cut = landmark == Landmark::only_through(landmark.order);
-        if names_only_cut {
-            return judge_retry_across_cut(&self.ledger, new, landmark.order);
+        if let Some(cut) = landmark.cut() {
+            return judge_retry_across_cut(&self.ledger, new, cut);
         }
         let fit = self.ledger.fit(landmark);
         // This also appends the barrier, if one is needed.
@@ -354,10 +335,35 @@ impl<W: Copy> Replica<W> {
             Err(why) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
                 let retry_after = (why.refusal() == Refusal::WindowExceeded).then(Span::default);
-                let why = if self.has_lost_record_in_flight(new, why) { Why::TokenTooOld } else { why };
-                self.refuse(key, waiter, why, retry_after, out);
+                count_refusal(&mut self.counters, why);
+                let refused = Refused::new(key, why, retry_after, self.flow.credit_of(key.principal));
+                let is_token_too_old = has_forgotten_ids_after(&self.ledger, new.since);
+                out.refuse(waiter, &self.explain_lateness(refused, new.request.tx, is_token_too_old));
             }
         }
+    }
+
+    /// R-LATE: adds to the ledger's `window_exceeded` what the client needs to look for the transaction's place. The
+    /// client sends the transaction again only if it is told that nothing but its token is wrong.
+    #[cold]
+    pub(crate) fn explain_lateness(&self, refused: Refused, tx: TxId, is_token_too_old: bool) -> Refused {
+        if refused.why != Refusal::WindowExceeded || refused.detail != 0 {
+            return refused;
+        }
+        let RequestKey { principal, session, request } = refused.key;
+        let place = match self.ledger.in_session(principal, session, request) {
+            InSession::Placed(order) => Some(order),
+            InSession::Refused => self.ledger.number_of(tx),
+            // The session has moved on, so the client no longer waits for this request.
+            _ => return refused,
+        };
+        mutate!(SearchOnlyAfterToken in self.settings.mutation() => let place = None);
+        let detail = match place {
+            Some(_) => RefusedMessage::ID_IN_USE,
+            None if is_token_too_old => RefusedMessage::TOKEN_TOO_OLD,
+            None => 0,
+        };
+        Refused { detail, place, ..refused }
     }
 
     /// Joins a request to its earlier copy if that is in flight. Otherwise stamps it, if there is a quorum and room.
@@ -509,29 +515,6 @@ impl<W: Copy> Replica<W> {
         self.refuse(key, waiter, Refusal::NotMember, Some(UNAVAILABLE), out);
     }
 
-    /// R-LATE: tells a late retry that this server cannot find out yet whether it has a place. That travels as
-    /// `not_member`, on which clients ask another server. It is not counted as such, since the warnings
-    /// about that count would send an operator the wrong way.
-    pub fn refuse_at_gap(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
-        if self.commands.has_placed && self.is_being_placed(key) {
-            return;
-        }
-        let refused =
-            Refused::new(key, Refusal::NotMember.into(), Some(UNAVAILABLE), self.flow.credit_of(key.principal));
-        out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::ARCHIVE_GAP, ..refused });
-    }
-
-    /// R-LATE: if there is no quorum, tells that to a late retry which waits here, or is about to, so that its client
-    /// asks another server. As for a request in flight, the refusal is of this copy alone, and denies no place.
-    pub fn refuse_repeat_without_quorum(&mut self, now: Now, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
-        if self.has_quorum(now) {
-            return;
-        }
-        let why = Why::from(Refusal::NoQuorum);
-        count_refusal(&mut self.counters, why);
-        out.refuse(waiter, &Refused::new(key, why, Some(UNAVAILABLE), self.flow.credit_of(key.principal)));
-    }
-
     /// Without `retry_after`, the refusal is final.
     pub(crate) fn refuse(
         &mut self,
@@ -541,14 +524,9 @@ impl<W: Copy> Replica<W> {
         retry_after: Option<Span>,
         out: &mut impl Outbox<W>,
     ) {
-        // R-LATE: an entry in flight is about to give this request its archived place. A refusal would deny that.
-        if self.commands.has_placed && self.is_being_placed(key) {
-            return;
-        }
         let why = why.into();
         count_refusal(&mut self.counters, why);
-        let refused = Refused::new(key, why, retry_after, self.flow.credit_of(key.principal));
-        out.refuse(waiter, &self.pointing_to_archive(refused, why));
+        out.refuse(waiter, &Refused::new(key, why, retry_after, self.flow.credit_of(key.principal)));
     }
 
     /// This server's flow control, for recording measurements and reading its state.
@@ -560,20 +538,6 @@ impl<W: Copy> Replica<W> {
 /// R-ONCE: whether an earlier attempt with this retry token may have a place that the ledger no longer knows.
 fn has_forgotten_ids_after(ledger: &Ledger, token: Option<OrderNo>) -> bool {
     token.is_some_and(|token| !ledger.remembers_ids_after(token))
-}
-
-/// R-TURN: tells a sender that keeps its order whether a request would be refused as `window_exceeded` in its turn.
-#[cold]
-fn answer_whether_expired(ledger: &Ledger, new: &Submission<'_>) -> LandmarkCheck {
-    let tx = new.request.tx;
-    let has_expired = if ledger.has_id(tx) {
-        // The answer to a retry needs the record too.
-        let is_token_old = new.since.is_some_and(|token| token.get().saturating_add(1) < ledger.retained_from().get());
-        is_token_old && ledger.by_tx(tx).is_none()
-    } else {
-        has_forgotten_ids_after(ledger, new.since)
-    };
-    if has_expired { LandmarkCheck::Expired } else { LandmarkCheck::Refused(Cause::OutOfTurn.into()) }
 }
 
 /// A request that was first sent before a restore gets only a place from before its `cut`.

@@ -41,6 +41,12 @@ pub struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
+    /// A certain answer from a record of the ledger, which grants no credit.
+    #[must_use]
+    pub const fn of_record(key: RequestKey, order: OrderNo, depth: u8, instance: Instance, ledger: &'a Ledger) -> Self {
+        Self { key, order, depth, instance, standing: Finality::Certain, grant: 0, ledger, overlay: None }
+    }
+
     /// The answer to the request that lies so many behind this one in a run.
     #[must_use]
     #[inline(always)]

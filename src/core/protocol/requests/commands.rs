@@ -46,8 +46,6 @@ pub(crate) struct Commands {
     pub(crate) is_archive_starting: bool,
     /// This server has an archive, or the report of one (R-GONE).
     pub(crate) knows_archive: bool,
-    /// This server has recorded an archived place in a session (R-LATE). Until then no refusal looks for such an entry.
-    pub(crate) has_placed: bool,
     /// When the next small ack may be appended, by the cursor's index.
     ack_at: Box<[LocalTime]>,
 }
@@ -65,7 +63,6 @@ impl Commands {
             waits_for_archives: WhoWaits::Nobody,
             is_archive_starting: false,
             knows_archive: false,
-            has_placed: false,
             ack_at: vec![LocalTime::default(); CURSOR_SLOTS].into(),
         }
     }

@@ -10,8 +10,7 @@
 //! **Why the slow server decides.** It must send its clients away and finish their requests in any case. And a verdict
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
 //! **Invariants**: a server sends a verdict only while a majority of other streams is open, heard and staying. So at
-//! most a minority is set aside, and it returns at once when it is needed. It also returns for a while if it gets a
-//! late retry that no other archive can settle, since only a server with a stream can answer that (S362).
+//! most a minority is set aside, and it returns at once when it is needed.
 //! **Limits**: PINGs are sent only while entries take longer than the margin or queue up, or a server is in doubt.
 //!
 //! | file | contents |
@@ -41,9 +40,6 @@ const LAG_ALLOWED: Span = Span::millis(500);
 /// No verdict is awaited from a peer that has been out of touch for this long. That outlasts a short outage of a link,
 /// and the second for which a deaf peer still counts as a quick writer.
 const UNLINKED_AFTER: Span = Span::secs(2);
-/// A server that a late retry needs heeds no verdict for this long. It has to get a stream, and the client may ask all
-/// other servers before it comes back.
-const NEEDED_FOR: Span = Span::secs(5);
 
 /// What is given up for a server that cannot keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,8 +91,6 @@ pub(crate) struct SlowServers {
     linked: ServerSet,
     /// Why the peers find this server slow, if enough of them do.
     joint_verdict: Option<Slow>,
-    /// Until then, this server takes requests even if it is slow.
-    needed_until: LocalTime,
     peers_aside: ServerSet,
     /// The servers that the log has reported as set aside.
     logged: ServerSet,
@@ -120,7 +114,6 @@ impl SlowServers {
             verdicts: Default::default(),
             linked: ServerSet::EMPTY,
             joint_verdict: None,
-            needed_until: LocalTime::default(),
             peers_aside: ServerSet::EMPTY,
             logged: ServerSet::EMPTY,
             slowest_delivery: Span::default(),
@@ -246,23 +239,17 @@ impl SlowServers {
         self.detector.on_pong(now, from, pong);
     }
 
-    /// Notes that a request has come which no other server can settle.
-    pub(crate) fn note_needed(&mut self, now: LocalTime) {
-        self.needed_until = now.plus(NEEDED_FOR);
-    }
-
     /// Combines the peers' verdicts into `joint_verdict`. While that is set, this server counts as slow and gives up
     /// its stream. `is_possible`: it is a member of a cluster that closes streams, and in which all let a slow server
     /// step aside.
     #[inline]
-    pub(crate) fn tally(&mut self, now: LocalTime, is_possible: bool) {
+    pub(crate) fn tally(&mut self, is_possible: bool) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();
         // The verdict that completes a majority stands for all.
         let of_majority = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
         // With a broken link, a majority of verdicts may never arrive. So it is enough if all reachable peers agree.
         let verdict = of_majority.or_else(|| self.verdict_of_all_linked());
-        let is_needed = now < self.needed_until;
-        self.joint_verdict = if self.is_enabled && !is_needed { verdict } else { None };
+        self.joint_verdict = if self.is_enabled { verdict } else { None };
     }
 
     /// The verdict of the peers to which the links work, if each has one. They may be too few for a majority.

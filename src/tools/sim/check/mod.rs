@@ -17,7 +17,7 @@ use ordain_types::{Epoch, Incarnation, OrderNo, ROWS_MAX, SERVERS_MAX, StreamId,
 use ordain_wire::frame::Since;
 
 use self::provisional::Given;
-use super::model::data::{Data, placed_by};
+use super::model::data::Data;
 use super::model::{Body, Expected, Key, Model};
 use super::outbox::StepOutput;
 use super::workload::Workload;
@@ -561,10 +561,6 @@ impl Checks {
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if matches!(outcome, Expected::Numbered(_) | Expected::Repeated(_)) {
             self.turns.check(&entry.key)?;
-        }
-        // A late retry gets its place from a command, and that must keep its sender's order too.
-        if let Some((key, _)) = placed_by(&entry.key, &entry.body).filter(|(key, _)| self.model.answer(key).is_some()) {
-            self.turns.check(&key)?;
         }
         if let Expected::Numbered(order) = outcome {
             self.stays_without_place(&entry.key)?;

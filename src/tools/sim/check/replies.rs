@@ -115,9 +115,6 @@ impl Checks {
             Refusal::WrongInstance => self.instances > 1,
             _ if Cause::of(why, refused.detail) == Some(Cause::OutOfTurn) => is_in_order(&key) && !refused.is_final,
             Refusal::RequestDiffers => workload.attempts(&key).len() > 1,
-            Refusal::TxDiffers if self.has_archives && self.model.archived_with(body.tx).any(|(_, it)| it != body) => {
-                true
-            }
             Refusal::TxDiffers | Refusal::ParticipantsFull => {
                 self.model.was_refused(&key, body.tx, why, refused.detail)
             }

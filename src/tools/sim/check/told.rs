@@ -35,15 +35,15 @@ impl Model {
 }
 
 impl Checks {
-    /// I20: a place is that of the call which was sent under these keys.
-    pub(crate) fn told_place(&self, ask: &Ask, keys: &[Key], place: &Place) -> Result<(), Broken> {
+    /// I20: a place is that of the call which was sent under these keys. A lookup may find any place that
+    /// the same transaction has.
+    pub(crate) fn told_place(&self, ask: &Ask, keys: &[Key], was_sought: bool, place: &Place) -> Result<(), Broken> {
         if self.instances > 1 && self.configuration.is_none_or(|held| held.instance != place.instance) {
             // The reference ledger has gone with that instance.
             return Ok(());
         }
         let order = place.order.get();
-        let is_archived = self.has_archives && self.model.archived_with(place.tx).any(|(other, _)| other == order);
-        let is_its = (is_archived || keys.iter().any(|key| self.model.is_answer(key, order)))
+        let is_its = (was_sought || keys.iter().any(|key| self.model.is_answer(key, order)))
             && self.model.record(order).is_some_and(|record| record.body == ask.body);
         hold!(is_its, "I20", "{ask:?}, sent as {keys:?}, is told {place:?}");
         let parts: Vec<_> = place.parts().map(|part| (part.id.get(), part.seq.get())).collect();

@@ -55,6 +55,7 @@ pub(crate) const WAKE_NS: u64 = 20_000;
 const NEVER: u64 = u64::MAX;
 
 /// A datagram in transit.
+#[derive(Clone)]
 pub(crate) struct Transit {
     pub(crate) from: Endpoint,
     pub(crate) to: Endpoint,

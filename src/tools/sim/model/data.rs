@@ -4,7 +4,7 @@
 //! A backlog here is only its cursors' positions in its participant's sequence: the model never drops a transaction.
 use std::collections::BTreeMap;
 
-use ordain_types::{Cause, NodeId, ParticipantSeq, Refusal, SERVERS_MAX, SessionId, Span, Timestamp, TxId};
+use ordain_types::{Cause, NodeId, ParticipantSeq, Refusal, SERVERS_MAX, Span, TxId};
 use ordain_wire::Features;
 use ordain_wire::archive::Health;
 use ordain_wire::command::{BacklogState, Change, NO_QUOTA};
@@ -35,7 +35,6 @@ mod kind {
     pub(super) const REQUIRE: u64 = 6;
     pub(super) const HEALTH: u64 = 7;
     pub(super) const ARCHIVED: u64 = 8;
-    pub(super) const PLACE: u64 = 9;
     pub(super) const PIECE: u64 = 11;
 }
 
@@ -309,16 +308,6 @@ fn long_words(body: &Body) -> [u64; 5] {
     std::array::from_fn(|at| u64::from_le_bytes(body.data.as_chunks().0[at]))
 }
 
-/// The request that a command gives a place from the archives, and that place.
-pub(crate) fn placed_by(key: &Key, body: &Body) -> Option<(Key, u64)> {
-    if !is_command(key) || kind_of(key) != kind::PLACE {
-        return None;
-    }
-    let [principal, created, nonce, request, order] = long_words(body);
-    let session = SessionId { created: Timestamp::new(created), nonce };
-    Some((Key { principal, session, request }, order))
-}
-
 /// The cursor and the change that a command is for; `None` if no client has asked for it.
 pub(crate) fn change_of(key: &Key, body: &Body) -> Option<(CursorId, Change)> {
     // A command has no sender and no transaction, so those fields carry its arguments.
@@ -459,11 +448,7 @@ impl Model {
             // In place of a principal, the command has the index of the archives' health.
             kind::HEALTH => self.set_health(Health::ALL[usize::try_from(key.principal).unwrap_or_default()]),
             kind::ARCHIVED => self.leave_to_archives(key, body),
-            _ => {
-                if let Some((request, order)) = placed_by(key, body) {
-                    self.note_place(request, order);
-                }
-            }
+            _ => {}
         }
     }
 

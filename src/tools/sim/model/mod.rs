@@ -354,23 +354,6 @@ impl Model {
         has_predecessor && self.answer(&Key { request: key.request - 1, ..key }).is_none()
     }
 
-    /// R-LATE: a session remembers a place that the archives have, if it is that request's turn.
-    fn note_place(&mut self, key: Key, order: u64) {
-        let Key { principal, session, request } = key;
-        let entered = self.enter(self.time, key);
-        if entered.is_err() || self.is_out_of_turn(key) {
-            return;
-        }
-        let held = self.sessions.get_mut(&(principal, session)).expect("it was entered");
-        // Below the highest request, only a free slot within the window takes the place, and never for one in order.
-        let fills_gap =
-            !is_in_order(&key) && request + WINDOW as u64 > held.highest && !held.outcomes.contains_key(&request);
-        if request > held.highest || fills_gap {
-            held.highest = held.highest.max(request);
-            held.outcomes.insert(request, Ok(order));
-        }
-    }
-
     /// Answers a request from what its session remembers. Otherwise judges it anew, and remembers the outcome.
     fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
         let Key { principal, session, request } = key;

@@ -4,8 +4,7 @@
 //! |---|---|
 //! | `buffers`, `feed` | sizes the memory between the threads; passes the numbered transactions on |
 //! | `cache`, `slot` | gives readers what the ledger no longer has; holds one chunk |
-//! | `retries` | lets late retries wait for the archive, and answers them |
-//! | `places` | remembers what was found for them |
+//! | `lookups` | finds the places of late retries |
 //! | `report` | tells how this archive stands, and takes what the peers say |
 //! | `confirm` | gets fresh reports before a reader hears that something is gone |
 //! | `fetch`, `serve` | fills this archive's holes; those of the peers |
@@ -28,9 +27,8 @@ mod confirm;
 mod due;
 pub(super) mod feed;
 mod fetch;
-mod places;
+pub(crate) mod lookups;
 mod report;
-pub(super) mod retries;
 mod serve;
 pub(super) mod slot;
 
@@ -57,7 +55,6 @@ use self::due::Due;
 use self::feed::Feed;
 use self::fetch::Fetcher;
 use self::report::{POLL_EVERY, REPORT_EVERY};
-use self::retries::LateRetries;
 use self::serve::Serving;
 use self::slot::Position;
 use crate::order::Out;
@@ -74,10 +71,10 @@ const FINISH_MAX: Duration = Duration::from_secs(5);
 const AT_ONCE: LocalTime = LocalTime::new(0);
 
 impl Buffers {
-    /// With the late retries, and the index of the open files.
+    /// With the index of the open files.
     pub(crate) const fn memory(self) -> usize {
         let jobs = (self.jobs() - SEARCH_CHUNKS) * buffer_len(self.bytes) + SEARCH_CHUNKS * buffer_len(0);
-        jobs + LateRetries::bytes(self.count) + self.count * self.bytes + Roster::LEN_MAX
+        jobs + self.count * self.bytes + Roster::LEN_MAX
     }
 }
 
@@ -93,6 +90,8 @@ pub(super) struct HostClock<'a> {
 pub(super) struct Archive {
     /// `None` while the thread has it, or if there is no thread.
     exchange: Option<Box<Exchange>>,
+    /// Some server may have an archive.
+    is_any_on: bool,
     exchanged_at: LocalTime,
     sync_at: LocalTime,
     /// A backlog can be freed as soon as this archive has synced.
@@ -128,6 +127,7 @@ impl Archive {
     pub(super) fn new(me: ServerId, servers: usize) -> Box<Self> {
         Box::new(Self {
             exchange: None,
+            is_any_on: false,
             exchanged_at: LocalTime::default(),
             sync_at: LocalTime::default(),
             is_sync_awaited: false,
@@ -257,7 +257,7 @@ impl Archive {
         replica.set_archive_starting(true);
         replica.set_knows_archive(true);
         out.feed = Some(Feed::new(link, buffers));
-        out.late = Some(LateRetries::new(buffers.count));
+        self.is_any_on = true;
         *cache = Cache::new(buffers);
         self.backfill = Backfill::new(buffers);
         self.fetcher = Fetcher::new(buffers);
@@ -296,9 +296,7 @@ impl Archive {
                         if exchange.status.feed_id != self.status.feed_id {
                             // A chunk may be from a file that has turned out to be of another history.
                             readers.cache().clear();
-                            if let Some(late) = &mut out.late {
-                                late.forget_found_places();
-                            }
+                            out.lookups.restart();
                             wakes_readers = true;
                         }
                         if exchange.status.revision != self.status.revision {
@@ -357,10 +355,9 @@ impl Archive {
             self.update_access(replica, out, cache, now.local);
         }
         let is_on = out.feed.is_some();
-        // The queue of late retries exists if any server's archive is on. A server without an archive then follows the
-        // order too, since its senders must wait for the archives of its peers.
-        let is_any_on = out.late.is_some();
-        if is_any_on && (self.polled_entries != replica.ledger().delivered() || out.has_late_retries()) {
+        // A server without an archive follows the order too, since its senders must wait for the archives of its peers.
+        let has_order_grown = self.is_any_on && self.polled_entries != replica.ledger().delivered();
+        if has_order_grown || !out.lookups.is_empty() {
             self.poll_soon(Span::default());
         }
         // Any turn from `due.from` on does the work. `due.wake` is the latest time for it, which needs a timer.
@@ -370,8 +367,8 @@ impl Archive {
         self.poll_archive_now(replica, out, cache, readiness, now, host)
     }
 
-    /// Does one round of all work for the archives, and returns when the next is due. Only a member answers late
-    /// retries, talks to peers, and exchanges view and status with the archive's thread.
+    /// Does one round of all work for the archives, and returns when the next is due. Only a member talks to peers,
+    /// and exchanges view and status with the archive's thread.
     #[inline(never)]
     fn poll_archive_now(
         &mut self,
@@ -398,8 +395,8 @@ impl Archive {
 
         let slack = replica.timer_slack(now.local);
         let mut due = Due::with_slack(now.local.plus(REPORT_EVERY), slack);
+        out.answer_lookups(replica, cache, readiness, now);
         if replica.is_member() {
-            self.answer_late_retries(replica, out, cache, readiness, now);
             Self::poll_suspicions(replica, cache, readiness, now);
             self.relieve_backlogs(replica, out, readiness, now);
             self.serve_fetches(replica, out, cache, now.local);
@@ -410,7 +407,6 @@ impl Archive {
                 replica.set_archive_starting(false);
             }
         } else {
-            out.forget_late_retries();
             cache.suspicions.drop_waiting();
             Self::feed_before_membership(replica, out);
         }
@@ -467,12 +463,7 @@ impl Archive {
         }
         let access = peers.access(replica.ledger().is_archiving(), advertised_by_peers);
         cache.note(access, replica);
-        let has_own_archive = out.feed.is_some();
-        if !has_own_archive {
-            // Here `late` only marks that late retries are left to the peers' archives. No retry waits in it, so
-            // replacing it loses nothing.
-            out.late = access.may_any_be_on().then(LateRetries::without_archive);
-        }
+        self.is_any_on = out.feed.is_some() || access.may_any_be_on();
     }
 
     /// Whether the archive has been given all that the ledger retains, or cannot take it.
@@ -498,9 +489,7 @@ impl Archive {
             feed.pause();
         }
         cache.forget_ledger();
-        if let Some(late) = &mut out.late {
-            late.forget_found_places();
-        }
+        out.lookups.restart();
     }
 
     /// Sends the next FETCH if one is due. Returns when the fetcher is due again.

@@ -20,8 +20,9 @@ const SHARE: usize = 8;
 /// An upload that has not grown for this long yields its buffer.
 const STALL_TIMEOUT: Span = Span::secs(1);
 
-/// The whole data of a request. Its buffer is neither changed nor given to another request while this exists.
-pub(in crate::order) type LongData = Arc<Vec<u8>>;
+/// The whole data of a request. It is shared, so that it can be submitted while the outbox with its buffer changes.
+pub(super) type LongData = Arc<Vec<u8>>;
+const LENT_ONLY_TO_SUBMIT: &str = "the data is shared only while it is submitted";
 
 /// What the pieces of one request have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,19 +91,11 @@ impl Buffer {
         }
     }
 
-    /// Whether a late retry needs the data while the archive is searched.
-    fn is_held(&self) -> bool {
-        Arc::strong_count(&self.data) > 1
-    }
-
     fn is_busy(&self) -> bool {
-        self.contents == Contents::Unfinished || self.is_held()
+        self.contents == Contents::Unfinished
     }
 
     fn may_yield(&self, now: LocalTime, is_settled: impl Fn(RequestKey) -> bool) -> bool {
-        if self.is_held() {
-            return false;
-        }
         let Some(id) = self.id.filter(|_| self.contents == Contents::Unfinished) else { return true };
         let has_stopped = now.since(self.grown_at) >= STALL_TIMEOUT;
         // The few pieces of short data follow each other at once, and every retry sends them all.
@@ -113,7 +106,7 @@ impl Buffer {
 
     /// Gives the buffer to another request, and returns what it had.
     fn begin(&mut self, now: LocalTime, id: UploadId) -> Contents {
-        let data = Arc::get_mut(&mut self.data).expect("a buffer that is held does not yield");
+        let data = Arc::get_mut(&mut self.data).expect(LENT_ONLY_TO_SUBMIT);
         // The old bytes may stay, since the data is whole only when each has been replaced.
         data.resize(id.total, 0);
         self.id = Some(id);
@@ -133,10 +126,7 @@ impl Buffer {
     pub(super) fn add(&mut self, now: LocalTime, slot: &RequestSlot) -> Option<Whole> {
         let piece = slot.piece();
         let range = piece.offset..piece.offset + piece.bytes.len();
-        // A buffer that is held has the whole data already, so its pieces are only counted.
-        if let Some(data) = Arc::get_mut(&mut self.data) {
-            data[range.clone()].copy_from_slice(piece.bytes);
-        }
+        Arc::get_mut(&mut self.data).expect(LENT_ONLY_TO_SUBMIT)[range.clone()].copy_from_slice(piece.bytes);
         self.is_retry |= slot.is_retry;
         self.is_overtaken |= slot.arrival().is_overtaken;
         let is_last_of_retry = slot.is_retry && range.end == piece.total;
@@ -172,11 +162,6 @@ impl Buffers {
 
     pub(super) fn find(&mut self, id: UploadId) -> Option<&mut Buffer> {
         self.0.iter_mut().find(|buffer| buffer.id == Some(id))
-    }
-
-    /// The data of a request that has just become whole.
-    pub(super) fn hold(&mut self, id: UploadId) -> Option<LongData> {
-        self.find(id).map(|buffer| Arc::clone(&buffer.data))
     }
 
     /// Gives a buffer to a request that has none, and returns what that had. `None` if no buffer yields.

@@ -19,8 +19,7 @@ use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::data::missing::Missing;
 use ordain_wire::data::votes;
 
-pub(in crate::order) use self::buffers::LongData;
-use self::buffers::{BUFFERS, Buffers, Contents, UploadId, is_acknowledged};
+use self::buffers::{BUFFERS, Buffers, Contents, LongData, UploadId, is_acknowledged};
 use super::{Out, Waiter};
 use crate::messages::{Arrival, REPLY_MAX, RequestSlot};
 
@@ -59,11 +58,6 @@ impl Uploads {
     pub(super) fn new() -> Self {
         let refused = VecDeque::with_capacity(BUFFERS);
         Self { buffers: Buffers::new(), refused, unacknowledged: None, data_max: DATA_MAX }
-    }
-
-    /// Keeps the data of a request that is being submitted, if it has come in pieces. `slot` has its last piece.
-    pub(super) fn hold(&mut self, slot: &RequestSlot) -> Option<LongData> {
-        if slot.is_piece() { self.buffers.hold(UploadId::of(slot)) } else { None }
     }
 
     fn is_of_refused_attempt(&self, now: LocalTime, id: UploadId, is_retry: bool) -> bool {

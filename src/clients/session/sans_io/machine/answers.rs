@@ -11,7 +11,7 @@ use ordain_wire::client::ToClientMessages;
 use ordain_wire::history::Landmark;
 
 use super::Machine;
-use crate::sans_io::in_flight::{InFlight, Queue};
+use crate::sans_io::in_flight::{InFlight, Lateness, Queue};
 use crate::sans_io::types::{End, Event};
 
 /// Whether this is the whole and certain answer to a request that has had only its first attempt, and no other reply.
@@ -192,7 +192,7 @@ impl Machine {
 
     /// Handles an answer that cannot begin a run, such as one to a retry, a provisional one, or a part.
     #[inline(never)]
-    fn on_unusual(
+    pub(super) fn on_unusual(
         &mut self,
         now: LocalTime,
         server: ServerId,
@@ -201,7 +201,7 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let head = view.head();
-        let InFlight { participants, sent, early, tx, has_token, was_held, .. } = *self.pool.get(slot);
+        let InFlight { participants, sent, early, tx, has_token, was_held, lateness, .. } = *self.pool.get(slot);
         if view.total() != participants {
             return self.drop(DropReason::Malformed);
         }
@@ -211,7 +211,7 @@ impl Machine {
                 match self.judge_answer(slot, head.order, head.ts) {
                     Judgement::Accept => self.note_answer_with_token(now, head.order),
                     // The request stays in flight, and the servers will refuse its retry unless its place is safe.
-                    Judgement::Doubtful => return,
+                    Judgement::Doubtful => return self.ask_again_with_landmark(now, server, slot),
                     // The request ends without a place. Its last refusal tells the program of the rollback.
                     Judgement::RolledBack => return self.finish(slot, End::Unanswered, OrderNo::default(), sink),
                 }
@@ -222,7 +222,8 @@ impl Machine {
         self.budget.on_reply(slot);
         // Only the first answer to a request counts towards response time, credit and retry budget.
         let was_provisional = early.is_some();
-        if !was_provisional {
+        // The reply to a lookup says nothing about any of those.
+        if !was_provisional && lateness == Lateness::None {
             // A request that was sent again because of another one says nothing about the response time.
             if !was_held {
                 self.measure(now, server, slot);
@@ -236,6 +237,20 @@ impl Machine {
             return self.on_whole_answer(now, server, slot, view, sink);
         }
         self.on_part(now, server, slot, &{ *view }, sink);
+    }
+
+    /// Repeats a request at once if its answer needs a check of a later landmark. A timeout would be another silence,
+    /// and put the next answer in doubt too (S365).
+    #[cold]
+    fn ask_again_with_landmark(&mut self, now: LocalTime, server: ServerId, slot: u32) {
+        let flight = self.pool.get_mut(slot);
+        if !flight.has_new_landmark || !matches!(flight.queue, Queue::Wait(_)) {
+            return;
+        }
+        flight.was_held = true;
+        // The retry waits for the probe's reply, which settles the doubt. So a late copy of this answer does no harm.
+        self.start_probe(now);
+        if self.is_follower(slot) { self.hold_from(slot) } else { self.resend(slot, server) }
     }
 
     /// Checks the answer to a request with a retry token against the places that the client knows. The checks also

@@ -12,7 +12,7 @@ use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 
 use super::Machine;
 use crate::retry_token::RetryToken;
-use crate::sans_io::in_flight::{Expiry, Queue};
+use crate::sans_io::in_flight::Queue;
 use crate::sans_io::latest_order::LatestOrder;
 use crate::sans_io::types::{Loss, RefusalDetails};
 
@@ -136,9 +136,6 @@ impl Machine {
     /// the servers must find in their history.
     #[inline(never)]
     pub(super) fn landmark_for(&mut self, slot: u32) -> Landmark {
-        if self.pool.get(slot).expiry == Expiry::Asked {
-            return Landmark::ANY_PLACE;
-        }
         self.replace_token_after_loss(slot);
         let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
         // If a restore may have lost the transaction, the attempt asks only for a place from before that cut.

@@ -6,10 +6,10 @@
 //! busy client learns numbers from its answers. One that has learnt none for
 //! `FRESH` first probes all servers with an OPEN, which costs them no memory,
 //! and sends no request until one replies. The local clock decides only when to probe.
-//! **Invariants.** A request's number never changes, except that of a *late call*: one that the servers refuse because
-//! they have forgotten too much. If its participants all recognize a repeat themselves, it gets a recent number.
+//! **Invariants.** A request's number changes only if the servers have searched up to the new one (`lookups`), or if it
+//! is a *late call*: one of which nobody can tell whether it has a place. If its participants all recognize a repeat themselves, it gets a recent number.
 
-use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet};
 use ordain_wire::BodyWriter;
 use ordain_wire::client::Open;
 
@@ -20,9 +20,6 @@ use crate::sans_io::backoff::{LEVELS, backoff};
 use crate::sans_io::in_flight::{InFlight, Queue, SecondPlace};
 use crate::sans_io::latest_order::{AWAITED, NO_SESSION, Probe};
 use crate::sans_io::types::{Ask, Handle, SubmitError};
-
-/// How soon a late call is sent again while its participants are asked. The servers then repeat their refusal.
-const LATE_CALL_PAUSE: Span = Span::millis(20);
 
 impl Machine {
     /// A token for a transaction that has not been attempted yet. `None` while the client asks the servers for one:
@@ -90,6 +87,8 @@ impl Machine {
     pub fn settle_late_call(&mut self, handle: Handle, are_all_services: bool) {
         if let Some(flight) = self.flight_of(handle).filter(|flight| flight.second_place == SecondPlace::Asked) {
             flight.second_place = if are_all_services { SecondPlace::Allowed } else { SecondPlace::Never };
+            // The next turn acts on it.
+            self.order.due = Some(LocalTime::default());
         }
     }
 
@@ -98,23 +97,17 @@ impl Machine {
         (flight.generation == handle.generation && flight.queue != Queue::Nowhere).then_some(flight)
     }
 
-    /// Handles a `window_exceeded` that tells of no lost history. Returns whether the request stays in flight.
+    /// Whether a request of which nobody can tell whether it has a place stays in flight, because it is a call.
     #[cold]
-    pub(super) fn keeps_late_call(&mut self, now: LocalTime, server: ServerId, slot: u32) -> bool {
+    pub(super) fn keeps_late_call(&mut self, now: LocalTime, slot: u32) -> bool {
         let Some(token) = self.token_of_late_call(slot) else { return false };
         let flight = *self.pool.get(slot);
-        if self.is_follower(slot) {
-            // It is sent again, and refused again, once it is the oldest.
-            self.hold_from(slot);
-            return true;
-        }
         if flight.second_place == SecondPlace::IfAllAreServices {
             self.pool.get_mut(slot).second_place = SecondPlace::Asked;
             self.late_calls.push(Handle { slot, generation: flight.generation });
         }
         let is_recent = self.ensure_recent(now);
         if flight.second_place != SecondPlace::Allowed || !is_recent {
-            self.retry_after_refusal(now, server, slot, LATE_CALL_PAUSE);
             return true;
         }
         if self.latest.last <= token.order() {
@@ -124,11 +117,9 @@ impl Machine {
         self.renew_since(slot, token);
         if self.order.is_on {
             self.renew_followers(slot);
-            // The refusal has put all later numbers of this chain out of turn.
-            self.order.is_broken = true;
-            self.order.due = Some(now);
+        } else {
+            self.renumber(slot);
         }
-        self.retry_with_new_number(slot);
         true
     }
 
@@ -142,6 +133,7 @@ impl Machine {
 
     /// Gives a late call the latest number. It keeps its token, so that the servers still check that one's landmark.
     fn renew_since(&mut self, slot: u32, token: RetryToken) {
+        self.forget_lateness(slot);
         self.pool.set_token(slot, token);
         let flight = self.pool.get_mut(slot);
         flight.since = Some(self.latest.last);

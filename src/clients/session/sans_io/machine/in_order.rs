@@ -16,7 +16,7 @@ use ordain_wire::auth::NameError;
 use super::{Machine, Route};
 use crate::sans_io::backoff::{LEVELS, backoff};
 use crate::sans_io::credits::Credits;
-use crate::sans_io::in_flight::{Expiry, InFlight, Pool, Queue};
+use crate::sans_io::in_flight::{InFlight, Lateness, Pool, Queue};
 use crate::sans_io::sender_order::SenderOrder;
 use crate::sans_io::sessions::ONLY_SESSION;
 use crate::sans_io::types::{Config, End, Event, RefusalDetails, SubmitError};
@@ -133,7 +133,7 @@ impl Machine {
             return Err(SubmitError::NoSession);
         }
         // A new request must not overtake those that are held.
-        let is_any_held = self.order.first_held.is_some() || self.order.questions.is_some();
+        let is_any_held = self.order.first_held.is_some();
         let number = if is_any_held { None } else { self.prepare_number(None) };
         match self.next_server(now) {
             Ok(server) => Ok(Route { server, number: number.map(|request| (ONLY_SESSION, request)) }),
@@ -144,14 +144,13 @@ impl Machine {
     /// Lets held requests go, as far as the window and the credit allow.
     /// They move to their server's send queue, oldest first. `fill` writes them.
     pub(super) fn send_held(&mut self, now: LocalTime) {
-        if self.order.questions.is_some() {
-            // All requests are about to fail.
-            return;
-        }
         // The timer is set again below if credit is what stops the loop.
         self.order.due = None;
         while let Some(slot) = self.order.first_held {
             let held = self.pool.get(slot);
+            if held.lateness != Lateness::None {
+                return;
+            }
             let own_number = has_request_number(held).then_some(held.request);
             let Some(request) = self.prepare_number(own_number) else { return };
             let server = match self.next_server(now) {
@@ -217,6 +216,7 @@ impl Machine {
     /// Notes that a request is no longer held.
     #[cold]
     pub(super) fn unhold(&mut self, slot: u32) {
+        self.forget_lateness(slot);
         if self.order.first_held == Some(slot) {
             self.order.first_held = self.pool.ages.after(slot);
         }
@@ -294,9 +294,7 @@ impl Machine {
     /// Suppose that request 1 times out, 2 was sent, and 3 was never sent. Then 1 may have a place, and so may 2: both
     /// end unanswered. But 3 has none, so it is refused as out of turn, like every request after it.
     #[cold]
-    pub(super) fn fail_from(&mut self, slot: u32, end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
-        let (failed, end) =
-            if self.order.questions.is_some() { self.take_expired_head(slot, end) } else { (slot, end) };
+    pub(super) fn fail_from(&mut self, failed: u32, end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
         self.stop_after_failure(failed);
 
         let mut next = self.end_failed(failed, end, sink);
@@ -309,18 +307,6 @@ impl Machine {
 
         let is_idle = self.order.first_held.is_none() && self.credits.iter().all(Credits::is_empty);
         debug_assert!(self.age.first().is_some() || is_idle, "requests that have ended hold no turn and no credit");
-    }
-
-    /// Returns the head and how it ends, if `slot` fails while the client asks which followers have expired. The head
-    /// has expired before that, and only its report was put off (`expired`). So the failure begins with the head.
-    fn take_expired_head<'a>(&mut self, slot: u32, end: End<'a>) -> (u32, End<'a>) {
-        self.end_questions();
-        let head = self.age.first().unwrap_or(slot);
-        match end {
-            // That voids every place, which the program must hear first.
-            End::InstanceChanged(_) => (head, end),
-            _ => (head, End::Unanswered),
-        }
     }
 
     /// Accepts no further request until the program resumes, and prepares the numbers for that.
@@ -352,7 +338,7 @@ impl Machine {
         let end = match end {
             End::InstanceChanged(_) => end,
             // The servers have forgotten whether it has a place. Its last refusal tells the program so.
-            _ if self.pool.get(slot).expiry == Expiry::Expired => End::Unanswered,
+            _ if self.pool.get(slot).lateness == Lateness::Unknown => End::Unanswered,
             _ => end,
         };
         self.finish_one(slot, end, OrderNo::default(), sink);

@@ -4,13 +4,13 @@ mod address_validation;
 mod answers;
 mod connection;
 mod data;
-mod expired;
 mod handshake;
 mod health_checks;
 mod history;
 mod idempotency;
 mod in_order;
 mod instances;
+mod lookups;
 mod path_mtu;
 mod provisional;
 mod refusals;
@@ -36,6 +36,7 @@ use ordain_wire::since::of_session;
 use ordain_wire::timing::Timing;
 use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
 
+use self::lookups::Lookups;
 use super::auth::Authenticator;
 use super::backoff::{REFUSED_LEVELS, WAITS};
 use super::connection::ServerConnection;
@@ -114,6 +115,9 @@ pub struct Machine {
     /// Attempts to open a session since one was opened.
     open_attempts: u8,
     open_refused: Option<RefusalDetails>,
+    lookups: Lookups,
+    /// How many requests are [`Lateness::Unknown`](super::in_flight::Lateness).
+    unknown_count: usize,
     /// See [`Machine::take_left_at_gap`].
     left_at_gap: Option<TxId>,
     /// See [`Machine::next_late_call`]. A call is added only once.
@@ -209,6 +213,8 @@ impl Machine {
             opening: VecDeque::with_capacity(config.sessions),
             open_attempts: 0,
             open_refused: None,
+            lookups: Lookups::default(),
+            unknown_count: 0,
             left_at_gap: None,
             late_calls: Vec::new(),
             refusals: [None; SERVERS_MAX],
@@ -351,6 +357,11 @@ impl Machine {
         let mut history = None;
         while let Some((session, message)) = messages.next() {
             match message {
+                _ if session == self.lookup_session() => {
+                    if envelope.instance == self.instance || matches!(message, ToClient::Refused(_)) {
+                        self.on_lookup_reply(now, server, &message, sink);
+                    }
+                }
                 ToClient::History(view) => history = Some(view),
                 ToClient::Opened(opened) => {
                     self.credits[server.index()].bdp.opened(now, opened.nonce);
@@ -375,6 +386,7 @@ impl Machine {
                 ToClient::Timing(timing) => self.timings[server.index()] = Some((session, timing)),
                 ToClient::Draining => self.health[server.index()].avoid(now),
                 ToClient::Credit(_)
+                | ToClient::Absent(_)
                 | ToClient::Backlogs(_)
                 | ToClient::BackupRows(_)
                 | ToClient::Relay(_)
@@ -439,11 +451,14 @@ impl Machine {
             }
         }
         self.retry_refused(now);
+        if self.lookups.due().is_some() {
+            self.poll_lookups(now);
+        }
+        if self.unknown_count > 0 {
+            self.end_unknown(now, sink);
+        }
         self.assign_sessions(now);
         self.send_held(now);
-        if self.order.questions.is_some() {
-            self.poll_questions(now, sink);
-        }
         self.reopen(now);
         if self.latest.due().is_some() {
             self.poll_probe(now);
@@ -492,6 +507,7 @@ impl Machine {
             let has_request = self.out[*index].first().is_some() && self.may_pass_uploads(server(*index));
             ((has_request || self.has_piece_ready(server(*index))) && !is_blocked)
                 || opens
+                || (self.lookups.has_unsent(server(*index)) && !is_blocked)
                 || self.challenges[*index].is_some()
         };
         (0..self.config.servers).find(has_output).map(server)
@@ -509,7 +525,14 @@ impl Machine {
         let silent = (0..self.config.servers).map(|server_index| self.silent_at(server_index));
         let others = silent.chain(self.refused_due()).chain(self.backpressure).chain(self.latest.due());
         let waits = waits.chain(if self.upload_count > 0 { self.uploads_due() } else { None });
-        waits.chain(age).chain(opening).chain(others).chain(self.order.due).min().unwrap_or(LocalTime::NEVER)
+        waits
+            .chain(age)
+            .chain(opening)
+            .chain(others)
+            .chain(self.order.due)
+            .chain(self.lookups.due())
+            .min()
+            .unwrap_or(LocalTime::NEVER)
     }
 
     /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers apply backpressure. An answer

@@ -12,7 +12,7 @@ use super::{MOVES_MAX, Machine, next};
 use crate::sans_io::backoff::CONFIRMING;
 use crate::sans_io::connection::ServerConnection;
 use crate::sans_io::credits::Credits;
-use crate::sans_io::in_flight::{InFlight, Queue};
+use crate::sans_io::in_flight::{InFlight, Lateness, Queue};
 use crate::sans_io::sessions::State;
 use crate::sans_io::types::{End, Event, RefusalDetails};
 
@@ -28,7 +28,7 @@ const ROLE_PAUSE: Span = Span::millis(100);
 const ROLE_MARGIN: Span = Span::millis(250);
 
 /// The refusal in the form in which the program is told of it.
-fn to_verdict(refused: &Refused) -> RefusalDetails {
+pub(super) fn to_verdict(refused: &Refused) -> RefusalDetails {
     let retry_after = Span::micros(u64::from(refused.retry_after_us));
     RefusalDetails { refusal: refused.reason, retry_after, detail: refused.detail }
 }
@@ -69,12 +69,6 @@ fn is_no_attempt_pending(flight: &InFlight, refused: &Refused, now: LocalTime) -
     let had_expired_before =
         has_session_expired(refused) && flight.early.is_none() && now.since(flight.sent) < SESSION_TTL_MIN;
     had_expired_before || flight.may_be_admitted_at().is_empty()
-}
-
-/// Whether a `window_exceeded` advises a search of the archive, which each request tries only once.
-#[inline(always)]
-fn may_ask_archive(flight: &InFlight, refused: &Refused) -> bool {
-    refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive
 }
 
 impl Machine {
@@ -144,16 +138,13 @@ impl Machine {
             return;
         };
         self.budget.on_reply(slot);
-        // A question counts as a retry although nothing was lost, so its answer says nothing about the path.
-        let is_question = self.order.questions.is_some();
-        if !is_question {
-            self.on_data_arrived(now, slot);
+        if self.pool.get(slot).lateness != Lateness::None {
+            // The ledger has refused it already, and another copy's refusal adds nothing.
+            return;
         }
+        self.on_data_arrived(now, slot);
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
-        }
-        if self.order.questions.is_some() {
-            return self.on_question_refused(now, server, slot, refused);
         }
         if cause == Some(Cause::OutOfTurn) {
             return self.on_out_of_turn(now, server, slot);
@@ -162,7 +153,6 @@ impl Machine {
         flight.last_refusal = Some(verdict);
         flight.data_max = data_max;
         flight.has_met_gap |= verdict.is_at_gap();
-        mutate!(AwaitArchivesAtGap => flight.has_met_gap = false);
         if refused.reason == Refusal::WindowExceeded {
             return self.on_window_exceeded(now, server, slot, refused, sink);
         }
@@ -203,10 +193,10 @@ impl Machine {
         self.renumber(slot);
     }
 
-    /// Handles `window_exceeded`: retries the request if an archive may know its place, or else ends it as unanswered.
+    /// Handles `window_exceeded`: looks for the request's place, unless a restore or a rollback may have lost that.
     ///
     /// This client never overruns its window: with a window of 64, it sends request 65 only after request 1 has ended.
-    /// So the refusal means that the servers can no longer tell whether the transaction has a place, or which.
+    /// So the refusal means that the ledger can no longer tell whether the transaction has a place, or which.
     /// Failing over would not help, since every server would give the same reply.
     #[inline(always)]
     fn on_window_exceeded(
@@ -217,30 +207,30 @@ impl Machine {
         refused: &Refused,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let flight = self.pool.get_mut(slot);
-        // In a sender's order the refusal must stand, since it has put the requests behind this one out of turn.
-        if may_ask_archive(flight, refused) && !self.order.is_on {
-            // The ledger refuses every attempt with this number. Under a new number, with the same retry token, the
-            // servers search the archive for the transaction.
-            flight.has_asked_archive = true;
-            return self.retry_with_new_number(slot);
+        if matches!(refused.detail, Refused::BEYOND_CUT | Refused::ROLLED_BACK) {
+            return self.on_place_lost(slot, refused, sink);
         }
+        if self.pool.get(slot).since >= Some(self.latest.last) {
+            // However young the client's latest number is, the next request would be refused with it too.
+            self.latest.fresh_until = now;
+        }
+        if self.is_follower(slot) {
+            // It is sent again, and refused again, once it is the oldest.
+            return self.hold_from(slot);
+        }
+        self.look_up(now, server, slot, refused);
+        // The previous release's refusal needs no lookup.
+        self.end_unknown(now, sink);
+    }
+
+    /// Ends a request whose place may have been lost in a restore or a rollback.
+    pub(super) fn on_place_lost(&mut self, slot: u32, refused: &Refused, sink: &mut impl FnMut(Event<'_>)) {
+        let flight = self.pool.get_mut(slot);
+        flight.last_refusal = Some(to_verdict(refused));
         // `ROLLED_BACK` says that the order has lost the landmark, the earlier transaction that the request has named.
         // A request without a token of its own names the client's landmark, so the loss concerns the whole client.
         if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
             self.on_rollback(self.latest.landmark);
-        }
-        let tells_of_loss = matches!(refused.detail, Refused::BEYOND_CUT | Refused::ROLLED_BACK);
-        if !tells_of_loss && self.keeps_late_call(now, server, slot) {
-            return;
-        }
-        // A detail tells of a restore or a rollback, which the program must deal with first.
-        if refused.detail == 0 && self.has_followers_to_ask_about(slot) {
-            return self.begin_questions(now, server, slot);
-        }
-        if !tells_of_loss && self.pool.get(slot).since >= Some(self.latest.last) {
-            // However young the client's latest number is, the next request would be refused with it too.
-            self.latest.fresh_until = now;
         }
         self.finish(slot, End::Unanswered, OrderNo::default(), sink);
     }
@@ -425,7 +415,7 @@ impl Machine {
         self.renumber(slot);
     }
 
-    fn renumber(&mut self, slot: u32) {
+    pub(super) fn renumber(&mut self, slot: u32) {
         if self.order.is_on {
             self.evict_all(slot);
             return;

@@ -43,6 +43,7 @@ enum Cargo {
     Requests,
     /// Pieces of long data.
     Pieces,
+    Lookups,
 }
 
 /// How long one datagram may be, and how it is sealed.
@@ -78,6 +79,7 @@ impl Machine {
         match cargo {
             Cargo::Handshake => self.put_handshake(now, server, &mut body),
             Cargo::Pieces => self.put_pieces(now, server, &mut body),
+            Cargo::Lookups => self.put_lookups(now, server, &mut body),
             Cargo::Requests => {
                 self.put_requests(now, server, OVERHEAD + framing.nonce_len, &mut body);
                 // The kernel batches only datagrams of equal length, so pad this one.
@@ -99,6 +101,9 @@ impl Machine {
         let requests_await_probe = self.latest.blocks_requests(self.config.servers);
         if self.has_unsent_open(server) || requests_await_probe {
             return Cargo::Handshake;
+        }
+        if self.lookups.has_unsent(server) {
+            return Cargo::Lookups;
         }
         if !self.has_short_request_ready(server) {
             self.queue_uploads(now, server);
@@ -133,6 +138,7 @@ impl Machine {
             // Unanswered OPENs shrink too: by one step for their first two retries, and by two steps from the third.
             Cargo::Handshake => self.open_attempts.div_ceil(2).max(size_steps),
             Cargo::Requests => size_steps,
+            Cargo::Lookups => 2,
             Cargo::Pieces => self.upload_size_steps(server),
         };
         let (mut payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);

@@ -171,14 +171,6 @@ impl<W: Copy> Replica<W> {
             self.in_flight.contains(&RequestKey { principal, session, request: RequestNo::default() })
         })
     }
-
-    /// R-LATE: whether an entry is in flight that records this request's archived place in its session.
-    #[cold]
-    pub(crate) fn is_being_placed(&mut self, key: RequestKey) -> bool {
-        let (principal, session, _) =
-            Command::Placed(key.principal, key.session, key.request, OrderNo::default()).fields();
-        self.in_flight.find(&RequestKey { principal, session, request: RequestNo::default() }).is_some()
-    }
 }
 
 /// Read barriers (R-BARRIER).

@@ -27,11 +27,6 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.steps_aside()
     }
 
-    /// R-ASIDE: has this server take requests for a while even if it is slow, because no other can settle one.
-    pub fn note_needed(&mut self, now: Now) {
-        self.slow_servers.note_needed(now.local);
-    }
-
     /// Whether this server's stream may be closed, or stay closed, because it is slow.
     #[inline]
     pub(crate) fn is_aside(&self) -> bool {
@@ -79,14 +74,14 @@ impl<W: Copy> Replica<W> {
             let verdict = self.verdict_on(from.server);
             let pong = self.slow_servers.on_ping(from.server, ping, unread, verdict);
             self.send_message(To::One(from.server), out, |body| pong.put(body));
-            self.tally_verdicts(now);
+            self.tally_verdicts();
         }
     }
 
     pub(crate) fn on_pong(&mut self, now: Now, from: Sender, pong: &Pong) {
         if self.is_named(from) {
             self.slow_servers.on_pong(now.local, from.server, pong);
-            self.tally_verdicts(now);
+            self.tally_verdicts();
         }
     }
 
@@ -101,7 +96,7 @@ impl<W: Copy> Replica<W> {
 
     #[inline(never)]
     fn judge_and_ping(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        self.tally_verdicts(now);
+        self.tally_verdicts();
         for server in self.slow_servers.newly_set_aside(self.set_aside()) {
             let Some(cause) = self.why_set_aside(server) else { continue };
             let responses = self.slow_servers.compare_response(server);
@@ -116,9 +111,9 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    fn tally_verdicts(&mut self, now: Now) {
+    fn tally_verdicts(&mut self) {
         let is_possible = self.bound().is_some() && self.is_member();
-        self.slow_servers.tally(now.local, is_possible);
+        self.slow_servers.tally(is_possible);
     }
 
     fn verdict_on(&self, peer: ServerId) -> Option<Slow> {

@@ -91,7 +91,7 @@ fn recover_from_outage(cluster: &mut Testbed, data: &'static [u8], disturb: fn(&
     disturb(cluster);
     let Recovery { places, rounds } = cluster.call(move |connector| recover(connector, &outbox, data));
     assert_eq!(places, expected);
-    assert_eq!(cluster.send(1), last + 2, "no question has got a number");
+    assert_eq!(cluster.send(1), last + 2, "no lookup has got a number");
     // The first round has only as many as the credit allows, and the last those that have not expired.
     hold!(rounds <= 4, "R-RESUME", "the program needs {rounds} rounds");
     Ok(())
@@ -120,7 +120,7 @@ fn s363_expired_retries_fail_together_on_a_path_that_drops_long_datagrams() {
 const IN_PIECES: &[u8] = &[7; PAYLOAD_MIN];
 
 #[test]
-fn questions_are_answered_if_their_data_goes_in_pieces() {
+fn expired_retries_fail_together_if_their_data_goes_in_pieces() {
     for setup in [WITHOUT_ARCHIVES, SHORT_ARCHIVES] {
         let cluster = &mut Testbed::formed(setup, 0, Mutation::NONE);
         recover_from_outage(cluster, IN_PIECES, drop_long_datagrams).unwrap();
@@ -128,11 +128,11 @@ fn questions_are_answered_if_their_data_goes_in_pieces() {
 }
 
 #[test]
-fn questions_in_pieces_do_not_shrink_the_datagrams_on_a_sound_path() {
+fn lookups_do_not_shrink_the_datagrams_on_a_sound_path() {
     passes(WITHOUT_ARCHIVES, |cluster| {
         let token = cluster.token();
         cluster.send(150);
-        // So many questions go in several bursts, each of which could pass for a loss.
+        // So many lookups go in several bursts, each of which could pass for a loss.
         let mut outbox: Vec<_> = (0..300).map(|_| (cluster.new_tx(), token)).collect();
         outbox.push((cluster.new_tx(), cluster.token()));
         cluster.call(move |connector| recover(connector, &outbox, IN_PIECES));
@@ -151,11 +151,10 @@ fn refused_in(datagram: &Transit) -> BTreeSet<RequestNo> {
 }
 
 #[test]
-fn questions_about_expired_retries_are_repeated_if_their_answers_are_lost() {
+fn lookups_of_expired_retries_are_repeated_if_their_answers_are_lost() {
     passes(SHORT_ARCHIVES, |cluster| {
         recover_from_outage(cluster, DATA, |cluster| {
-            // Every third datagram with refusals is lost, but no request's twice. A client gives up after a round of
-            // questions without any answer, and the last round may have only one.
+            // Every third datagram with refusals is lost, but no request's twice.
             let count = Cell::new(0_u32);
             let lost_before = RefCell::new(BTreeSet::new());
             cluster.lose(move |datagram| {

@@ -7,6 +7,7 @@
 //! | `expired` | how a sender that keeps its order recovers from a long outage (R-RESUME) |
 //! | `gone` | when a reader is told that a transaction is gone (R-GONE) |
 //! | `long_data` | long transactions in files, reads, fetches, late retries and replays (R-LONG-ARCHIVE, R-LONG-REPLAY) |
+//! | `races` | what happens between a late retry's refusal, its lookup, and its next attempt (R-LATE) |
 //! | `reads` | how peers, readers and late retries share the disk and the cache |
 //! | `retries` | what late retries are told (R-LATE) |
 //! | `slow_server` | S362: late retries at a server that is set aside (R-ASIDE) |
@@ -18,6 +19,7 @@ mod deletions;
 mod expired;
 mod gone;
 mod long_data;
+mod races;
 mod reads;
 mod retries;
 mod slow_server;

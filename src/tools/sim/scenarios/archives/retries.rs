@@ -3,28 +3,33 @@ use std::sync::{Arc, Mutex};
 
 use ordain_client::{Choice, Options, OrderError, RetryToken, SendError};
 use ordain_protocol::mutations::{Mutation, RemovedRule};
-use ordain_types::{Fix, Refusal, Span, TxId};
+use ordain_types::{Refusal, Span, TxId};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::client::ToClient;
 
-use super::{needs_fix, needs_rule, passes};
+use super::{needs_rule, passes};
 use crate::check::{Broken, hold};
-use crate::cluster::MS;
+use crate::cluster::{MS, Transit};
 use crate::scenarios::testbed::users::{Attempt, DATA, PARTICIPANT, Task, Told};
 use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed, id};
 use crate::script::{A, B, C};
 use crate::world::archives::disk::Condition;
-use crate::world::datagrams::Endpoint;
 
 /// So many transactions push all earlier ids out of the ledger.
-const PAST_IDS: usize = 40;
+pub(super) const PAST_IDS: usize = 40;
 
-/// Loses the first such reply to a request, and from then on all datagrams of its client.
-fn cut_off_at(cluster: &mut Testbed, attempt: &Task<Attempt>, is_reply: fn(&ToClient<'_>) -> bool) {
+/// Loses the first such reply to a request, and from then on all datagrams of its client. Returns that reply.
+pub(super) fn cut_off_at(
+    cluster: &mut Testbed,
+    attempt: &Task<Attempt>,
+    is_reply: fn(&ToClient<'_>) -> bool,
+) -> Transit {
     let user = attempt.user;
     cluster.lose(move |datagram| datagram.is_of_user(user) && datagram.tells(is_reply));
     cluster.run_until("the reply", |it| !it.lost.is_empty());
+    let reply = cluster.lost[0].clone();
     cluster.lose(move |datagram| datagram.is_of_user(user));
+    reply
 }
 
 /// A token after which transactions are gone, so that a retry with it can only be refused.
@@ -68,7 +73,7 @@ fn second_id_after_a_repeat(cluster: &mut Testbed) -> (TxId, u64) {
 }
 
 #[test]
-fn only_the_first_of_several_repeats_without_tokens_costs_a_timeout() {
+fn a_repeat_without_its_token_costs_no_timeout() {
     passes(Setup::of(&[AMPLE]), |cluster| {
         let (tx, place) = second_id_after_a_repeat(cluster);
         let repeat = cluster.attempt(tx, DATA, None);
@@ -93,16 +98,11 @@ fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
 /// Retries a transaction whose id the ledger has without its record, and whose search ends at what is gone. A client
 /// that gets no reply takes the server for silent, and then asks it only once in a second.
 fn retry_across_what_is_gone(cluster: &mut Testbed, token: Option<RetryToken>) -> Result<(), Broken> {
-    let early_token = cluster.token();
     let tx = cluster.new_tx();
     cluster.attempt(tx, DATA, None).result.unwrap();
     cluster.send(20);
     let ledger = cluster.roles(A).ledger();
     assert!(ledger.has_id(tx) && ledger.by_tx(tx).is_none());
-    if token.is_none() {
-        // After this late retry, A looks up first attempts too.
-        assert_window_exceeded(&cluster.attempt(tx, DATA, Some(early_token)));
-    }
 
     let retry = cluster.attempt(tx, DATA, token);
     assert_window_exceeded(&retry);
@@ -123,31 +123,6 @@ fn a_repeat_whose_place_is_gone_is_refused_without_a_retransmission() {
     passes(Setup::of(&[FULL; 3]), |cluster| retry_across_what_is_gone(cluster, None));
 }
 
-/// The disk is stalled while other transactions push the repeat's id out of the ledger.
-#[test]
-fn a_repeat_without_its_token_is_not_numbered_again_while_it_waits_for_the_disk() {
-    passes(Setup::of(&[AMPLE; 3]), |cluster| {
-        let old_token = cluster.token();
-        let (tx, place) = second_id_after_a_repeat(cluster);
-        // After this late retry, A looks up first attempts too.
-        assert_eq!(cluster.attempt(tx, DATA, Some(old_token)).result.unwrap(), place);
-        assert!(cluster.roles(A).ledger().has_id(tx));
-        cluster.machines[A].is_disk_stalled = true;
-        let repeat = cluster.begin_attempt(tx, DATA, None);
-        let user = repeat.user;
-        cluster.run(2 * MS);
-        cluster.lose(move |datagram| datagram.is_from_user(user));
-        cluster.send(15);
-        assert!(!cluster.roles(A).ledger().has_id(tx));
-
-        cluster.machines[A].is_disk_stalled = false;
-        cluster.heal();
-        let told = cluster.join(&repeat).result;
-        hold!(!matches!(told, Ok(order) if order != place), "R-LATE", "{place} gets a second place: {told:?}");
-        Ok(())
-    });
-}
-
 /// Orders a transaction, and pushes its id out of the ledger. Returns it with its token and its place.
 pub(super) fn forgotten_transaction(cluster: &mut Testbed) -> (TxId, RetryToken, u64) {
     let tx = cluster.new_tx();
@@ -157,69 +132,10 @@ pub(super) fn forgotten_transaction(cluster: &mut Testbed) -> (TxId, RetryToken,
     (tx, token, place)
 }
 
-/// The answer to a late retry is lost. Its repeat finds the disk stalled, and more retries than may wait for it.
-#[test]
-fn the_repeat_of_an_answered_late_retry_waits_for_no_search() {
-    passes(Setup { chunks: 2, ..Setup::of(&[AMPLE]) }, |cluster| {
-        let (tx, token, place) = forgotten_transaction(cluster);
-        let retry = cluster.begin_attempt(tx, DATA, Some(token));
-        cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Answer(_)));
-        cluster.machines[A].is_disk_stalled = true;
-        let mut others = Vec::new();
-        for name in ["north", "east", "south", "west"] {
-            cluster.client_name = name;
-            for _ in 0..20 {
-                let other = cluster.new_tx();
-                others.push(cluster.begin_attempt(other, DATA, Some(token)));
-            }
-        }
-        cluster.run(100 * MS);
-
-        cluster.heal();
-        cluster.run(SECOND);
-        let is_done = retry.is_done();
-        cluster.machines[A].is_disk_stalled = false;
-        assert_eq!(cluster.join(&retry).result.unwrap(), place);
-        for other in &others {
-            cluster.join(other).result.unwrap();
-        }
-        hold!(is_done, "R-LATE", "the repeat waits for the disk");
-        Ok(())
-    });
-}
-
-/// Forty new sessions of one principal ask for a place that was found before. Each waits for an entry of its own, while
-/// A hears no peer.
-#[test]
-fn repeats_that_need_entries_leave_a_turn_to_other_principals() {
-    let setup = Setup { chunks: 2, ..Setup::of(&[AMPLE; 3]) };
-    passes(setup, |cluster| {
-        let (tx, token, place) = forgotten_transaction(cluster);
-        assert_eq!(cluster.attempt(tx, DATA, Some(token)).result.unwrap(), place);
-        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(A, _)));
-        let repeats: Vec<_> = (0..40).map(|_| cluster.begin_attempt(tx, DATA, Some(token))).collect();
-        cluster.run(3 * MS);
-
-        let reads_before = cluster.roles(A).archive_reads();
-        cluster.client_name = "other";
-        let new_tx = cluster.new_tx();
-        let searcher = cluster.begin_attempt(new_tx, DATA, Some(token));
-        cluster.run(3 * MS);
-        let has_begun = cluster.roles(A).archive_reads() > reads_before;
-        cluster.heal();
-        cluster.join(&searcher).result.unwrap();
-        for repeat in &repeats {
-            assert_eq!(cluster.join(repeat).result.unwrap(), place);
-        }
-        hold!(has_begun, "R-LATE", "the other principal's search does not begin");
-        Ok(())
-    });
-}
-
 /// The archive also withdraws a file that turns out to be of a lost branch, whose places are wrong.
 #[test]
 fn a_place_is_not_told_from_a_file_that_the_archive_has_withdrawn() {
-    needs_fix(Fix::ForgetPlacesWithChunks, "withdrawn file", Setup::of(&[AMPLE]), |cluster| {
+    passes(Setup::of(&[AMPLE]), |cluster| {
         let (tx, token, place) = forgotten_transaction(cluster);
         assert_eq!(cluster.attempt(tx, DATA, Some(token)).result.unwrap(), place);
         cluster.delete_file(&[A], place);
@@ -255,27 +171,6 @@ fn a_repeat_whose_place_is_before_its_token_is_not_refused_for_a_later_use_of_it
     });
 }
 
-#[test]
-fn the_archive_is_not_searched_again_for_a_retry_whose_refusal_stands() {
-    passes(Setup::of(&[SHORT]), |cluster| {
-        let token = token_before_what_is_gone(cluster);
-        let tx = cluster.new_tx();
-        let retry = cluster.begin_attempt(tx, DATA, Some(token));
-        cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Refused(_)));
-        // The cache no longer has the result of the first search after this time.
-        cluster.run(100 * MS);
-
-        let before = cluster.roles(A).archive_reads();
-        cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Refused(_)));
-        let reads = cluster.roles(A).archive_reads() - before;
-        cluster.heal();
-        assert_window_exceeded(&cluster.join(&retry));
-        hold!(reads == 0, "R-LATE", "the archive is searched again, in {reads} reads");
-        Ok(())
-    });
-}
-
-/// While the ledger has ids without records, it leaves some refusals to the archive. This one no archive can change.
 #[test]
 fn a_token_that_is_too_old_is_refused_without_a_timeout() {
     passes(Setup::of(&[SHORT]), |cluster| {
@@ -319,7 +214,7 @@ fn a_first_attempt_that_is_overtaken_in_flight_gets_a_place() {
 /// of the ledger, but not the id. A then stamps the retry again, and the ledger refuses it.
 #[test]
 fn a_retry_that_is_overtaken_in_flight_gets_its_place() {
-    needs_rule(RemovedRule::RefuseOvertakenRetry, "can no longer tell", Setup::of(&[AMPLE; 3]), |cluster| {
+    passes(Setup::of(&[AMPLE; 3]), |cluster| {
         cluster.send(2);
         let tx = cluster.new_tx();
         let token = cluster.token();
@@ -414,41 +309,14 @@ fn a_retry_does_not_wait_until_the_archives_have_filled_their_holes() {
     });
 }
 
-/// A has begun to order the entry that records the retry's place. Its silence would cost the client retries, of which
-/// it has only a budget.
-#[test]
-fn a_server_that_has_lost_its_quorum_says_so_to_a_retry_that_waits_there() {
-    passes(Setup::of(&[AMPLE; 3]), |cluster| {
-        let tx = cluster.new_tx();
-        let token = cluster.token();
-        let place = cluster.attempt(tx, DATA, None).result.unwrap();
-        cluster.send(2 * PAST_IDS);
-        // The retry reaches no other server.
-        cluster.lose(|datagram| match datagram.to {
-            Endpoint::ForPeers(to, _) => to == A,
-            Endpoint::ForClients(to) => to != A && datagram.bytes.len() > DATA.len(),
-            _ => false,
-        });
-        let retry = cluster.begin_attempt(tx, DATA, Some(token));
-        cluster.run(5 * SECOND);
-        let is_no_quorum =
-            |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NoQuorum);
-        let is_told = cluster.arrived.iter().any(|datagram| datagram.is_of_server(A) && datagram.tells(is_no_quorum));
-        cluster.heal();
-        assert_eq!(cluster.join(&retry).result.unwrap(), place);
-        hold!(is_told, "R-LATE", "A says nothing to the retry");
-        Ok(())
-    });
-}
-
-/// B and C turn a late retry away while they cannot read their files, and A has the given fault. The retry must keep
+/// B and C turn a late retry away while they cannot read their files, and A is silent. The retry must keep
 /// coming to B and C, since they may be the first to recover.
-fn turn_retry_away(cluster: &mut Testbed, fault_of_a: fn(&mut Testbed)) -> Result<(), Broken> {
+fn turn_retry_away(cluster: &mut Testbed) -> Result<(), Broken> {
     let tx = cluster.new_tx();
     let token = cluster.token();
     let place = cluster.attempt(tx, DATA, None).result.unwrap();
     cluster.send(2 * PAST_IDS);
-    fault_of_a(cluster);
+    cluster.lose(|datagram| datagram.is_of_server(A));
     for server in [B, C] {
         cluster.machines[server].disk.condition.set(Condition::FilesUnreadable);
     }
@@ -471,19 +339,8 @@ fn turn_retry_away(cluster: &mut Testbed, fault_of_a: fn(&mut Testbed)) -> Resul
 }
 
 #[test]
-fn a_retry_that_was_turned_away_does_not_stay_at_a_server_without_a_quorum() {
-    passes(Setup::of(&[AMPLE; 3]), |cluster| {
-        turn_retry_away(cluster, |cluster| {
-            cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(..)) && datagram.is_of_server(A));
-        })
-    });
-}
-
-#[test]
 fn a_retry_that_was_turned_away_does_not_stay_at_a_silent_server() {
-    passes(Setup::of(&[AMPLE; 3]), |cluster| {
-        turn_retry_away(cluster, |cluster| cluster.lose(|datagram| datagram.is_of_server(A)))
-    });
+    passes(Setup::of(&[AMPLE; 3]), turn_retry_away);
 }
 
 /// Only A has an archive, and it misses the retry. B and C turn the retry away, so the client avoids all three servers.
@@ -531,7 +388,7 @@ pub(super) fn retry_once(cluster: &mut Testbed, tx: TxId, token: RetryToken) -> 
 /// Only C has the retry's place, in a file that it cannot read. B has no archive.
 #[test]
 fn a_late_retry_at_a_gap_that_may_be_filled_stays_undecided() {
-    needs_fix(Fix::AwaitArchivesAtGap, "is currently a member", Setup::of(&[AMPLE, OFF, AMPLE]), |cluster| {
+    passes(Setup::of(&[AMPLE, OFF, AMPLE]), |cluster| {
         let (tx, token, place) = forgotten_transaction(cluster);
         let disk = cluster.machines[C].disk.clone();
         disk.condition.set(Condition::BadSector { file: Some(*cluster.file_with(C, place).start()), offset: 0 });

@@ -129,14 +129,13 @@ fn mix_old_and_new(seed: u64, idle: Span) -> usize {
     slow_calls
 }
 
-/// A known fault, which costs time and makes no answer wrong. After a silence the client doubts the answer to an old
-/// transaction (`takes_answer`), and waits a whole timeout before it asks again. That wait is the next silence.
+/// After a silence the client doubts the answer to an old transaction (`takes_answer`). If it waited for a timeout
+/// before it asked again, that wait would be the next silence.
 #[test]
-fn s365_known_fault_one_silence_makes_every_later_repeat_wait_for_a_timeout() {
+fn s365_no_repeat_waits_for_a_timeout_after_a_silence() {
     for seed in 0..3 {
         assert_eq!(mix_old_and_new(seed, Span::millis(1)), 0, "without a silence, no call waits");
-        let slow_calls = mix_old_and_new(seed, Span::millis(150));
-        assert_eq!(slow_calls, REPEATS, "if the fault is fixed, demand 0 here, and delete it from verification.md");
+        assert_eq!(mix_old_and_new(seed, Span::millis(150)), 0);
     }
 }
 

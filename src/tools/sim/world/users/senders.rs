@@ -61,6 +61,8 @@ struct Call {
     retained_from: u64,
     /// The sessions and numbers under which it was sent.
     keys: Vec<Key>,
+    /// The servers were asked for its place with a FIND.
+    was_sought: bool,
     provisional: Option<Place>,
     turn: Option<Turn>,
 }
@@ -307,6 +309,7 @@ impl World {
                             floor: self.checks.answered,
                             retained_from: self.checks.model.retained_from(),
                             keys: Vec::new(),
+                            was_sought: false,
                             provisional: None,
                             turn: *turn,
                         },
@@ -367,6 +370,11 @@ impl World {
         calls: &mut BTreeMap<TxId, Call>,
         message: &Message<'_>,
     ) -> Result<(), Broken> {
+        if let ToServer::Find(find) = &message.content {
+            let call = calls.get_mut(&find.tx);
+            hold!(call.is_some(), "I19", "the place of {} is sought after it has ended", find.tx);
+            call.into_iter().for_each(|call| call.was_sought = true);
+        }
         let (ToServer::Request(request) | ToServer::Send(SendView { request, .. })) = &message.content else {
             return Ok(());
         };
@@ -412,7 +420,7 @@ impl World {
                 return Ok(());
             }
             Ok(place) => {
-                self.checks.told_place(&self.workload.asks[call.ask], &call.keys, place)?;
+                self.checks.told_place(&self.workload.asks[call.ask], &call.keys, call.was_sought, place)?;
                 self.tally.places += 1;
                 self.tally.late_retries +=
                     u64::from(self.checks.has_archives && place.order.get() < call.retained_from);
