@@ -338,9 +338,9 @@ with_counters! {
         archive_reads: Counter, "";
         /// How often a reader of the archive had to wait for a buffer, or was sent to another server.
         archive_reads_refused: Counter, "";
-        /// Late retries that were answered from the archive.
+        /// Late retries whose place a search has found.
         late_retries_answered: Counter, "";
-        /// Late retries that were dropped because too many waited for the archive.
+        /// Searches for late retries that were dropped because too many waited for the archive.
         late_retries_dropped: Counter, "";
         /// Pieces of payloads that clients have sent.
         upload_pieces: Counter, "";

@@ -1,5 +1,5 @@
 //! Commands at delivery: a server's offer of limits, and adding, acknowledging and removing a registered participant
-//! (R-BACKLOG), and what the archives contribute (R-ARCHIVED, R-LATE).
+//! (R-BACKLOG), and what the archives contribute (R-ARCHIVED).
 //!
 //! **Why no session.** A command says which state it was decided on (`seen`, or the registration that it acknowledges),
 //! and does nothing if that is outdated. So a duplicate is harmless at any time, and nothing has to remember it.

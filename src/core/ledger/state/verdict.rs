@@ -14,8 +14,7 @@ pub enum Why {
     BeyondCut,
     /// The client has seen a place that this ledger has lost (R-LANDMARK).
     RolledBack,
-    /// The ledger has forgotten too much after its token: ids (R-ONCE), or the record with its place (R-LATE). No
-    /// archive can change this refusal, but one may settle another request for the transaction.
+    /// The ledger has forgotten ids after its token (R-ONCE). A search of the archive may give it a later one (R-LATE).
     TokenTooOld,
     /// A backlog is full, but may soon get room (R-DROP).
     NoRoomYet {
