@@ -64,7 +64,7 @@ pub(crate) const PARTS: &[Part] = &[
             "protocol/interface/ protocol/log/mod.rs protocol/membership/announcements.rs protocol/repair/ protocol/replica/
                 protocol/replication/ protocol/requests/participant_expiry.rs protocol/slow_servers/
                 protocol/transport/ server/order/ server/startup/listen_addresses.rs wire/anti_replay.rs
-                wire/features.rs wire/frame/share.rs wire/lib.rs wire/path.rs wire/ping.rs",
+                wire/features.rs wire/frame/share.rs wire/lib.rs wire/path.rs wire/path_mtu.rs wire/ping.rs",
     },
     Part {
         name: "merge_and_ledger",
@@ -110,7 +110,7 @@ pub(crate) const PARTS: &[Part] = &[
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs
                 wire/data/mod.rs wire/data/read.rs wire/command.rs wire/transaction.rs wire/stop.rs
-                wire/data/reads_long.rs wire/data/missing.rs wire/congestion/
+                wire/data/reads_long.rs wire/data/missing.rs wire/data/find.rs wire/data/echo.rs wire/congestion/
                 wire/data/backlog.rs wire/data/cursor.rs wire/transfer.rs wire/backup.rs protocol/restore/ journal/
                 archive/ disk/ wire/archive.rs server/order/archive/ bindings/ recovery/ gateway/
                 service/ wire/data/voting/",

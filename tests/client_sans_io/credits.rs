@@ -427,18 +427,13 @@ fn a_refused_request_passes_over_a_server_that_is_avoided_until_it_has_answered_
 }
 
 #[test]
-fn the_last_retry_before_the_deadline_asks_for_a_large_answer_in_the_smallest_datagrams() {
-    let [early, last] = [Span::secs(5), Span::millis(80)].map(|timeout| {
-        let mut rig = Rig::open(|config| {
-            config.timeout = timeout;
-            config.participants_max = 64;
-        });
-        rig.submit_with(&Vec::from_iter(0..64), 0).unwrap();
-        rig.seen();
-        rig.pass(Span::millis(50));
-        usize::from(ordain_wire::path::room_of(&rig.sent[0].1).unwrap())
-    });
-    assert!(early > last && last == ordain_wire::PAYLOAD_MIN, "{early}, {last}");
+fn a_deadline_that_leaves_no_time_for_a_retry_has_the_path_probed() {
+    let mut rig = Rig::open_with_echoes(|config| config.timeout = Span::millis(1));
+    rig.submit();
+    rig.seen();
+    rig.pass(Span::millis(1));
+    assert_eq!(rig.machine.in_flight(), 0);
+    assert_eq!(rig.sent.iter().map(|(_, datagram)| datagram.len()).collect::<Vec<_>>(), [1_472, 508]);
 }
 
 #[test]
@@ -453,7 +448,7 @@ fn small_answers_that_stay_away_are_asked_for_in_the_smallest_datagrams_too() {
         rig.pass(Span::secs(2));
     }
     let asked = rig.sent.iter().filter_map(|(_, datagram)| ordain_wire::path::room_of(datagram)).map(usize::from);
-    assert_eq!(asked.collect::<Vec<_>>(), [1_232, 1_232, ordain_wire::PAYLOAD_MIN]);
+    assert_eq!(asked.collect::<Vec<_>>(), [ordain_wire::PAYLOAD_MIN; 2], "from the second retry on");
 }
 
 #[test]

@@ -156,7 +156,7 @@ fn retry_that_has_sent_one_piece_may_have_been_admitted() {
 fn black_hole_costs_two_retries_at_most_and_soon_none() {
     for (carries, participants) in [(PAYLOAD_MIN, 64), (PAYLOAD_MIN, 1), (1_000, 2), (1_232, 64), (1_400, 64)] {
         for servers in [1, 3] {
-            let mut rig = Rig::open(|config| config.servers = servers);
+            let mut rig = Rig::open_with_echoes(|config| config.servers = servers);
             let mut lost = Vec::new();
             for _ in 0..20 {
                 let user = send(&mut rig, participants, DATA_MAX);
@@ -183,21 +183,21 @@ fn refuse_all(rig: &mut Rig, carries: usize) -> usize {
 }
 
 #[test]
-fn refusals_show_a_black_hole_on_every_path_that_their_requests_took() {
-    let mut rig = Rig::open(|config| config.choice = ordain::Choice::Spread);
+fn a_black_hole_is_found_on_every_path_even_if_all_requests_are_refused() {
+    let mut rig = Rig::open_with_echoes(|config| config.choice = ordain::Choice::Spread);
     let took = [(); 9].map(|()| {
         send(&mut rig, 2, DATA_MAX);
         refuse_all(&mut rig, 800)
     });
-    // Only the first request needs two retries. After it, a path is in doubt, and the first retry gets through.
-    assert_eq!(rig.counters().retries, 2 + 3, "{took:?}");
+    // The first request needs two retries, which have two paths probed. The third path costs one more.
+    assert_eq!(rig.counters().retries, 2 + 1, "{took:?}");
     assert!(took[0] > 0 && took[4..] == [0; 5], "{took:?}");
 }
 
 /// Refusals earn no retries, so nearly all of these are free ones.
 #[test]
 fn burst_in_a_black_hole_is_retried_as_fast_as_replies_come() {
-    let mut rig = Rig::open(|config| {
+    let mut rig = Rig::open_with_echoes(|config| {
         config.sessions = 4;
         config.in_flight_max = 256;
     });
@@ -222,7 +222,7 @@ fn second_retry_asks_for_a_large_answer_in_the_shortest_datagrams() {
 
 #[test]
 fn stall_does_not_pass_for_a_black_hole() {
-    let mut rig = Rig::open(|config| config.servers = 1);
+    let mut rig = Rig::open_with_echoes(|config| config.servers = 1);
     for _ in 0..10 {
         send(&mut rig, 2, DATA_MAX);
     }

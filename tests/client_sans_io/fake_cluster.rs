@@ -10,6 +10,7 @@ use ordain_wire::auth::{ClusterKey, KeyCache};
 use ordain_wire::bulk::{Extras, Seal};
 use ordain_wire::client::{OpenedSession, Refused, RequestView, ToServer, parse_to_server};
 use ordain_wire::connection::Packet;
+use ordain_wire::data::echo::Echo;
 use ordain_wire::since::as_session;
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice, Opened, open_client};
 
@@ -89,6 +90,8 @@ pub(crate) struct Rig {
     pub(crate) over: Vec<(ServerId, SessionId)>,
     /// The servers that answer no OPEN.
     pub(crate) dead: Vec<ServerId>,
+    /// The servers say that they answer probes. They always do.
+    pub(crate) echoes: bool,
     /// The server of each OPEN that the client has sent.
     pub(crate) opens: Vec<ServerId>,
     /// The last datagram that a server has read.
@@ -122,6 +125,7 @@ impl Rig {
             sent: Vec::new(),
             over: Vec::new(),
             dead: Vec::new(),
+            echoes: false,
             opens: Vec::new(),
             packet: Packet::default(),
             notes: Notes::default(),
@@ -142,6 +146,14 @@ impl Rig {
         rig.flush();
         rig.serve_opens();
         assert_eq!(rig.machine.sessions_open(), rig.machine.sessions());
+        rig
+    }
+
+    /// With all its sessions open, at servers that answer probes.
+    pub(crate) fn open_with_echoes(change: impl FnOnce(&mut Config)) -> Self {
+        let mut rig = Self::new(change);
+        rig.echoes = true;
+        rig.seen();
         rig
     }
 
@@ -200,6 +212,10 @@ impl Rig {
         for (server, datagram) in std::mem::take(&mut self.sent) {
             let Ok(Opened::Body(envelope, body)) = open_client(&datagram, &mut self.keys) else { panic!("no client") };
             self.packet = Packet::of(envelope.session, body).unwrap_or_default();
+            if let Some(echo) = Echo::of(body) {
+                self.say(server, envelope.session, |body| echo.put(body).unwrap());
+                continue;
+            }
             let mut opened = Vec::new();
             let mut messages = parse_to_server(body, envelope.session).unwrap();
             while let Some((session, message)) = messages.next() {
@@ -270,6 +286,7 @@ impl Rig {
         let len = body.len();
         let envelope = ClientEnvelope { instance: self.instance, principal: self.principal, session };
         let offer = Extras::offer(false).with_aegis();
+        let offer = if self.echoes { offer.with_upload_acks() } else { offer };
         let seal = Seal { key: &self.key.principal(self.principal), aes: None, offer };
         let len = seal.for_client(&mut buf, &envelope, self.notice, len);
         buf.truncate(len);

@@ -111,11 +111,15 @@ fn followers_that_are_lost_with_the_head_show_that_the_path_is_narrow() {
             config.in_flight_max = 1_000;
         },
     );
+    rig.echoes = true;
     rig.seen();
-    for _ in 0..500 {
+    rig.submit();
+    let first = rig.seen().remove(0);
+    rig.answer(first.server, &first, 1);
+    for _ in 1..500 {
         rig.submit();
     }
-    let mut answered = 0;
+    let mut answered = 1;
     while rig.machine.in_flight() > 0 {
         rig.pass(Span::millis(1));
         rig.flush();

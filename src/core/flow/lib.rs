@@ -153,11 +153,22 @@ impl Control {
     /// How long the client should wait, if there is no capacity.
     #[inline(always)]
     pub fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
+        let share = self.check_capacity(now, principal, cost)?;
+        self.enter(share, 1);
+        Ok(share)
+    }
+
+    /// Like [`Control::admit_costing`], but takes no capacity. This spares a link the data of a request that would only
+    /// be refused.
+    ///
+    /// # Errors
+    /// As [`Control::admit_costing`].
+    #[inline(always)]
+    pub fn check_capacity(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.find_or_add(principal, now).costing(cost);
         if self.in_flight >= self.unreserved_window() && self.is_on && self.capacity(share).left == 0 {
             return Err(self.window.on_refused(cost.get()));
         }
-        self.enter(share, 1);
         Ok(share)
     }
 

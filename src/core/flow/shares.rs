@@ -268,13 +268,17 @@ impl Shares {
 
     /// The capacity that the principal of `share` has, however full the window of `size` is. Only a light user has any.
     /// It may fill its part of the window.
+    ///
+    /// A flood can shrink the window to almost nothing, and delay every request at the same time. A trickle then has
+    /// more in flight than its part, through no fault of its own. So it may have all that it sends in about 250 ms.
     #[inline]
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         if !self.is_light(share) {
             return 0;
         }
         let row = &self.rows[usize::from(share.row)];
-        let allowance = self.weighted_part(row, size);
+        let for_trickle = if self.is_trickling(share) { TRICKLE } else { 0 };
+        let allowance = self.weighted_part(row, size).max(for_trickle);
         let cost_in_flight = row.in_flight + row.extra;
         let left = allowance.saturating_sub(cost_in_flight);
         // The allowance may be a single request, but requests arrive unevenly. So any rest allows a burst of `AHEAD`.

@@ -25,6 +25,7 @@ use super::backup::{Backup, BackupRows};
 use super::bulk::is_pad;
 use super::bytes::{BodyWriter, Field, Fields, Full, HEAD_LEN, Raw, RawMessages, Reader, fixed_message};
 use super::data::backlog::{Backlog, BacklogsView};
+use super::data::echo::Echo;
 use super::data::find::{Absent, Find};
 use super::data::missing::Missing;
 use super::data::read::{Read, Subscribe, Transactions};
@@ -169,8 +170,8 @@ fixed_message! {
         /// Which request; 0: all of the datagram.
         request: RequestNo,
         /// When to try again, us; 0: no advice. In `forbidden`: the low half of the packet number.
-        /// In `data_too_long`: the most bytes that the cluster takes. With [`Refused::ID_IN_USE`]: the low half of the
-        /// id's order number.
+        /// In `data_too_long`: the most bytes that the cluster takes. In `window_exceeded`: see
+        /// [`Refused::order_near`].
         retry_after_us: u32,
         /// The reason.
         reason: Refusal,
@@ -195,25 +196,25 @@ impl Refused {
     pub const BEYOND_CUT: u8 = 1;
     /// `detail` of `window_exceeded`: the order has gone on without the request's landmark.
     pub const ROLLED_BACK: u8 = 2;
-    /// `detail` of `window_exceeded`: the ledger lacks the id, but has forgotten ids after the request's token.
+    /// `detail` of `window_exceeded`: the ledger lacks the id, but has forgotten ids after the request's token. It
+    /// names the last number whose id it has forgotten.
     pub const TOKEN_TOO_OLD: u8 = 3;
     /// `detail` of `window_exceeded`, in reply to FIND: nobody can tell whether the transaction has a place.
     pub const UNKNOWN: u8 = 4;
-    /// `detail` of `window_exceeded`: the ledger knows a place for the id, but has dropped its record.
+    /// `detail` of `window_exceeded`: the ledger names a place for the id, but has dropped its record.
     pub const ID_IN_USE: u8 = 5;
     /// `detail` of `version`: the client sends a request without a connection, or has come to a long transaction that
     /// it [does not take](super::data::reads_long). A client takes it for the servers' wire version, and so tells its
     /// user to upgrade.
     pub const UPGRADE: u8 = 2;
 
-    /// With [`Refused::ID_IN_USE`], the number after which to look for the place of a request with this token. A repeat
-    /// that has lost its first token brings one that is later than its place.
+    /// The order number that [`Refused::TOKEN_TOO_OLD`] and [`Refused::ID_IN_USE`] name. Of all numbers with its low
+    /// half, it is the one nearest to `recent`.
     #[must_use]
-    #[expect(clippy::cast_possible_truncation, reason = "the refusal has only the low half of the place")]
-    pub fn start_of_search(&self, token: OrderNo) -> OrderNo {
-        let place_to_token = (token.get() as u32).wrapping_sub(self.retry_after_us).cast_signed();
-        // The distance is negative if the place is after the token.
-        u64::try_from(place_to_token).map_or(token, |back| OrderNo::new(token.get().saturating_sub(back + 1)))
+    #[expect(clippy::cast_possible_truncation, reason = "the low halves are compared")]
+    pub fn order_near(&self, recent: OrderNo) -> OrderNo {
+        let ahead = self.retry_after_us.wrapping_sub(recent.get() as u32).cast_signed();
+        OrderNo::new(recent.get().saturating_add_signed(ahead.into()))
     }
 
     /// Whether it says that the state of the instance its envelope names is lost.
@@ -427,6 +428,8 @@ pub enum ToServer<'a> {
     Relay(Relay<'a>),
     /// FIND.
     Find(Find),
+    /// ECHO.
+    Echo(Echo),
 }
 
 /// A message of a server.
@@ -517,6 +520,7 @@ impl<'a> ToServer<'a> {
             END => Reader::new(kind, payload).end().map(|()| Self::End)?,
             Backup::KIND => Self::Backup(Backup::read(payload)?),
             Relay::KIND => Self::Relay(Relay::read(payload)?),
+            Echo::KIND => Self::Echo(Echo::read(payload)?),
             Find::KIND => Self::Find(Find::read(payload)?),
             Stop::KIND => Self::Stop(Stop::read(payload)?),
             Backlog::KIND => Self::Backlog(Backlog::read(payload)?),

@@ -30,7 +30,7 @@
 //! | | [`config`], [`epoch_change`], [`bootstrap`] | configurations, the epoch change, and membership |
 //! | | [`command`] | entries about registered participants |
 //! | | [`snapshot`], `archive` | state transfer; what archives hold, and filling their holes |
-//! | | [`anti_replay`], [`path`] | replay protection; path MTU discovery and fragmentation |
+//! | | [`anti_replay`], [`path`], [`path_mtu`] | replay protection; path MTU discovery and fragmentation |
 //! | | [`ping`], [`clock`] | detection of slow servers; clock synchronisation |
 //!
 //! Names such as R-FRESH refer to the rules in `docs/internals/protocol.md`.
@@ -72,6 +72,7 @@ pub mod frame;
 pub mod header;
 pub mod history;
 pub mod path;
+pub mod path_mtu;
 pub mod peer;
 pub mod ping;
 pub mod records;

@@ -13,8 +13,8 @@
 //! rounded up; the last may be shorter. Each of these messages is alone in its datagram, and goes only to a server that
 //! supports them ([`super::features`]).
 //!
-//! **Clients** do not use these messages, because all theirs fit [`super::PAYLOAD_MIN`] bytes. But a client sets a size
-//! limit for replies in its envelope ([`room_of`]).
+//! **Clients** do not use these messages, because all theirs fit [`super::PAYLOAD_MIN`] bytes. A client probes with
+//! [ECHO](super::data::echo), and sets a size limit for replies in its envelope ([`room_of`]).
 //!
 //! **Why not IP fragmentation.** A network that silently drops large datagrams often drops IP fragments too.
 //!

@@ -159,10 +159,14 @@ impl Network {
         let mbits = [10, 30, 100][random.usize(0..3)];
         self.limit_clients(Bandwidth { mbits, queue_bytes: [12_000, 40_000, 300_000][random.usize(0..3)] });
         if random.bool() {
-            let between_servers = Bandwidth { mbits: [100, 1_000][random.usize(0..2)], queue_bytes: 300_000 };
-            for link in self.links[..OUTSIDE].iter_mut().flat_map(|from| &mut from[..OUTSIDE]) {
-                link.bandwidth = Some(between_servers);
-            }
+            self.limit_servers(Bandwidth { mbits: [100, 1_000][random.usize(0..2)], queue_bytes: 300_000 });
+        }
+    }
+
+    /// Limits the links between all servers, for good.
+    pub(crate) fn limit_servers(&mut self, bandwidth: Bandwidth) {
+        for link in self.links[..OUTSIDE].iter_mut().flat_map(|from| &mut from[..OUTSIDE]) {
+            link.bandwidth = Some(bandwidth);
         }
     }
 

@@ -41,6 +41,7 @@ use ordain_wire::auth::{is_monitor, principal_id};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Fault, REQUEST_HEAD_LEN, Refused, RequestView, ToServer, ToServerMessages, parse_to_server};
 use ordain_wire::connection::{self as wire_connection, Connection};
+use ordain_wire::data::echo::Echo;
 use ordain_wire::data::find::Find;
 use ordain_wire::data::relay::Relay;
 use ordain_wire::data::send::SendView;
@@ -196,6 +197,7 @@ pub struct Ingress {
     unvalidated: Unvalidated,
     backlog: Backlog,
     challenges: Vec<(Reply, Challenge)>,
+    echoes: Vec<(Reply, Echo)>,
     connections: Vec<(Reply, Connection)>,
     pages: Consumer<PageSlot>,
     metrics: Owner<metrics::Ingress>,
@@ -242,6 +244,7 @@ impl Ingress {
             unvalidated: Unvalidated::new(),
             backlog: Backlog::new(body_max(payload_max)),
             challenges: Vec::with_capacity(DATAGRAMS),
+            echoes: Vec::with_capacity(DATAGRAMS),
             connections: Vec::with_capacity(DATAGRAMS),
             pages: setup.pages,
             metrics: setup.counts,
@@ -369,6 +372,7 @@ impl Ingress {
                 ToServer::Look(look) => self.on_look(reply, look),
                 ToServer::Relay(relay) => self.on_relay(reply, relay, source),
                 ToServer::Find(find) => self.on_find(reply, &find, source),
+                ToServer::Echo(echo) => self.on_echo(reply, echo),
                 ToServer::End => self.on_end(reply),
                 ToServer::Query(query) => self.on_query(reply, source, since, Reading::Query(query)),
                 ToServer::Backlog(backlog) => self.on_query(reply, source, since, Reading::Backlog(backlog)),
@@ -591,6 +595,16 @@ impl Ingress {
         debug_assert!(pushed.is_ok(), "the ring has room");
     }
 
+    /// ECHO is sent back if that fits this server's datagrams, and the path as far as the kernel knows it.
+    #[cold]
+    fn on_echo(&mut self, reply: Reply, echo: Echo) {
+        let on_path = if reply.room == 0 { usize::MAX } else { body_max(reply.room.into()) };
+        let fits = Echo::BODY_MIN + echo.padding + reply.extras.nonce_len() <= self.packets.body_max.min(on_path);
+        if fits && self.echoes.len() < self.echoes.capacity() {
+            self.echoes.push((reply, echo));
+        }
+    }
+
     fn on_query(&mut self, reply: Reply, source: Source, since: Option<OrderNo>, reading: Reading) {
         let seen =
             source.landmark.zip(since).map(|(landmark, seq)| Seen { seq: ParticipantSeq::new(seq.get()), landmark });
@@ -600,17 +614,18 @@ impl Ingress {
         }
     }
 
-    /// Sends each CHALLENGE and CONNECTION in its own datagram. The send limit does not apply: a CHALLENGE is hardly
-    /// longer than the shortest datagram, and a CONNECTION goes to a validated address.
+    /// Sends each CHALLENGE, CONNECTION and ECHO in its own datagram. The send limit does not apply: a CHALLENGE is
+    /// hardly longer than the shortest datagram, an ECHO no longer than its probe, and a CONNECTION goes to a validated
+    /// address.
     fn send_challenges(&mut self, io: &mut dyn Io) -> usize {
-        let Self { packets, challenges, connections, keys, metrics, .. } = self;
+        let Self { packets, challenges, connections, echoes, keys, metrics, .. } = self;
         let mut send = |packet: &mut Packet| packet.send(io, keys, metrics);
-        let count = challenges.len() + connections.len();
+        let count = challenges.len() + connections.len() + echoes.len();
         let mut send_alone = |reply: Reply, put: &dyn Fn(&mut BodyWriter<'_>) -> Result<(), Full>| {
-            let mut bytes = [0; HEAD_LEN + Connection::LEN];
+            let mut bytes = [0; PAYLOAD_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = put(&mut body);
-            debug_assert!(fits.is_ok(), "the memory is of the size of the longer one");
+            debug_assert!(fits.is_ok(), "the memory is of the size of a datagram");
             packets.add(&reply, Instance::NONE, NO_GRANT, body.bytes(), &mut send);
             packets.send_all(&mut send);
         };
@@ -619,6 +634,9 @@ impl Ingress {
         }
         for (reply, connection) in connections.drain(..) {
             send_alone(reply, &|body| connection.put(body));
+        }
+        for (reply, echo) in echoes.drain(..) {
+            send_alone(reply, &|body| echo.put(body));
         }
         count
     }

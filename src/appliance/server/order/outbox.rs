@@ -247,9 +247,9 @@ impl Outbox<Waiter> for Out {
             detail: if lost_instance == Instance::NONE { refused.detail } else { RefusedMessage::LOST },
         };
         #[expect(clippy::cast_possible_truncation, reason = "the client knows a number nearby")]
-        if let Some(place) = refused.place {
-            // On the wire, this refusal has no delay, and carries the low half of the place in that field.
-            message.retry_after_us = place.get() as u32;
+        if let Some(order) = refused.order {
+            // On the wire, this refusal has no delay, and carries the low half of the number in that field.
+            message.retry_after_us = order.get() as u32;
         }
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => {

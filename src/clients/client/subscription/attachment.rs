@@ -1,9 +1,10 @@
 //! What a subscriber knows of the server that it uses. A move to another server begins this anew.
 
-use ordain_session::sans_io::path_mtu::SizeLimit;
 use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::congestion::RttEstimator;
 use ordain_wire::data::read::Transactions;
+
+use super::page_size::SizeLimit;
 
 /// The timeout until a round trip is measured.
 const INITIAL_TIMEOUT: Span = Span::millis(5);

@@ -25,6 +25,7 @@ pub(crate) mod blocking;
 pub(crate) mod error;
 mod machine;
 mod outgoing;
+mod page_size;
 mod resuming;
 mod search;
 mod sharing;

@@ -229,10 +229,6 @@ pub(super) struct InFlight {
     pub(super) upload: Upload,
     /// The limit on data that the last refusal `data_too_long` has named; 0 if it has named none.
     pub(super) data_max: u16,
-    /// Whether any attempt went in pieces.
-    pub(super) was_cut: bool,
-    /// Its retry has the smallest size, for example because its deadline may leave no time for another (`path_mtu`).
-    pub(super) is_urgent: bool,
     /// It was sent again because of another request, so its response time says nothing (`in_order`).
     pub(super) was_held: bool,
     /// The bytes of the socket's buffer that its answer needs (`credits`).
@@ -251,8 +247,6 @@ pub(super) struct InFlight {
     /// The server asked last, or to be asked next.
     pub(super) asked: ServerId,
     pub(super) attempts: u32,
-    /// Where the latest attempt ended in its datagram: a lower bound on the datagram's length.
-    pub(super) datagram_len: u16,
     /// Attempts at the current server since it was chosen.
     pub(super) attempts_here: u8,
     /// Servers asked at least once.
@@ -383,8 +377,6 @@ impl InFlight {
                 self.retried.insert(server);
             }
             self.tried.insert(server);
-        } else {
-            self.was_cut = true;
         }
         let sent = u16::try_from(bytes).map_or(self.data_len, |bytes| self.data_sent + bytes);
         // After the last piece the count returns to 0, where the next attempt begins.
@@ -392,17 +384,10 @@ impl InFlight {
         self.data_sent == 0
     }
 
-    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Two steps give the size
-    /// that every path carries. An urgent request takes both at once, as it may have no time for a further retry.
-    pub(super) const fn size_steps(&self) -> u8 {
-        match self.attempts {
-            0 => 0,
-            1 if !self.is_urgent => 1,
-            // A request with no data and a small answer (`answer_bytes` is 0) is never too long alone, so it gets one
-            // more try after one step. Several can be too long together, so its third retry takes both steps.
-            2 if !self.is_urgent && self.data_len == 0 && self.answer_bytes == 0 => 1,
-            _ => 2,
-        }
+    /// Whether its next attempt and the answer have the size that every path carries (`path_mtu`).
+    #[inline(always)]
+    pub(super) const fn needs_smallest(&self) -> bool {
+        self.attempts >= 2
     }
 
     /// Whether no other server than the one asked last was ever asked.

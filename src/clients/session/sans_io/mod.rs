@@ -23,12 +23,12 @@
 //! | `server_health` | `server_health` | response times, and detection of silent servers |
 //! | | `health_checks` | finding out that an avoided server is back |
 //! | `connection` | `connection`, `refusals` | packet numbers, which make refusals final; what to do about each |
-//! | `sender_order` | `in_order`, `expired` | a sender's order; which of its retries are too old |
-//! | `latest_order` | `idempotency` | the order number that makes a late retry safe |
+//! | `sender_order` | `in_order` | a sender's order |
+//! | `latest_order` | `idempotency`, `lookups` | the order number that makes a late retry safe; finding its place |
 //! | `reassembly`, `provisional` | `answers`, `provisional` | answers, by runs or in parts; those not certain yet |
 //! | | `instances`, `history` | which instance of the order to trust; successors and rollbacks |
 //! | `auth` | `address_validation` | MACs; the reply to a CHALLENGE |
-//! | `path_mtu` | `path_mtu` | detection of black holes |
+//! | | `path_mtu` | probing for the longest datagram that a path carries |
 //!
 //! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. A request ends as
 //! [`End::Refused`] only if every attempt was refused: a server that got two attempts may have admitted either, so its
@@ -51,7 +51,6 @@ mod in_flight;
 mod latest_order;
 mod long_data;
 pub(crate) mod machine;
-pub mod path_mtu;
 mod provisional;
 mod reassembly;
 mod retry_budget;

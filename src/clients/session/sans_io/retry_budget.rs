@@ -42,13 +42,9 @@ impl RetryBudget {
         self.tokens = (self.tokens + count * ANSWER).min(CAPACITY);
     }
 
-    pub(super) fn is_free_for(&self, slot: u32) -> bool {
-        self.free_for == Some(slot)
-    }
-
     /// Records an answer or a refusal of the request in this slot.
     pub(super) fn on_reply(&mut self, slot: u32) {
-        if self.is_free_for(slot) {
+        if self.free_for == Some(slot) {
             self.free_at = LocalTime::default();
             self.free_for = None;
         }

@@ -2,7 +2,7 @@
 //!
 //! **Order.** Uploads go one after the other, and lost pieces go first, so few are unfinished at the server.
 //! **Probes.** When no MISSING comes, one byte is sent again. That gets through any path, and its MISSING says what was
-//! lost. If only probes get through, the pieces are too long for the path.
+//! lost.
 //! **Not here**: the window ([`ordain_wire::congestion`]); attempts, and writing the pieces (`machine::data`).
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,16 +17,13 @@ const USUAL_WINDOW: u64 = 16;
 const WINDOW_MAX: u64 = 4_096;
 /// A server has stalled if it acknowledges nothing for so many timeouts, and for at least [`STALL_MIN`].
 const STALL_TIMEOUTS: u64 = 8;
-const STALL_MIN: Span = Span::millis(20);
+/// A queue that other senders fill can hold everything up for this long, and a failover sends all the data again.
+const STALL_MIN: Span = Span::millis(200);
 /// The bounds of the timeout until a round trip is measured.
 const GUESS_MIN: Span = Span::millis(10);
 const GUESS_MAX: Span = Span::millis(250);
 /// After this long without an upload, the path may carry much less.
 const IDLE_TIMEOUT: Span = Span::secs(10);
-/// Pieces are too long for the path after so many probes without the arrival of a long piece.
-const MISSES_MAX: u8 = 3;
-/// A piece with at most this many bytes fits the smallest datagram, and so says nothing about the path's size.
-const SHORT_PIECE: usize = 440;
 
 /// Why bytes are to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +56,6 @@ pub(super) struct Uploader {
     /// The timeout while no round trip is measured.
     guess: Span,
     has_stalled: bool,
-    misses: u8,
 }
 
 impl Uploader {
@@ -73,7 +69,6 @@ impl Uploader {
             progressed_at: LocalTime::default(),
             guess: GUESS_MIN,
             has_stalled: false,
-            misses: 0,
         }
     }
 
@@ -131,6 +126,11 @@ impl Uploader {
         (has_more && self.window.is_open(self.now)) || self.window.has_timed_out(self.now)
     }
 
+    /// Whether [`Self::next`] is a probe.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.window.has_timed_out(self.now)
+    }
+
     /// When it may be ready, if nothing arrives.
     pub(super) fn due(&self) -> LocalTime {
         self.window.due(self.has_unsent())
@@ -154,21 +154,19 @@ impl Uploader {
 
     /// Records that the beginning of [`Self::next`] was sent.
     pub(super) fn on_sent(&mut self, piece: Piece) {
-        if self.window.has_timed_out(self.now) {
-            let is_first_probe = self.window.on_timeout() == 1;
-            if is_first_probe && self.window.contents().any(|piece| piece.bytes.len() > SHORT_PIECE) {
-                self.misses = self.misses.saturating_add(1);
-            }
+        let transmission = if self.window.has_timed_out(self.now) {
+            self.window.on_timeout();
+            Transmission::Probe
         } else {
             self.pass_over(&piece);
-        }
+            if piece.reason == Reason::Repeated { Transmission::Repeated } else { Transmission::First }
+        };
         if self.window.in_flight() == 0 {
             if self.now.since(self.progressed_at) >= IDLE_TIMEOUT {
                 self.window.slow_start();
             }
             self.progressed_at = self.now;
         }
-        let transmission = if piece.reason == Reason::Repeated { Transmission::Repeated } else { Transmission::First };
         self.window.on_sent(self.now, piece, transmission);
     }
 
@@ -197,23 +195,11 @@ impl Uploader {
         loop {
             let Some(passed) = self.window.contents().skip(index).position(has_arrived) else { break };
             index += passed;
-            if self.window.acknowledge(self.now, index).bytes.len() > SHORT_PIECE {
-                self.misses = 0;
-            }
+            self.window.acknowledge(self.now, index);
             self.progressed_at = self.now;
             is_progress = true;
         }
         is_progress
-    }
-
-    /// Whether the path has carried only probes for a while. If so, it starts afresh, for the caller's shorter pieces.
-    pub(super) fn take_black_hole(&mut self) -> bool {
-        if self.misses < MISSES_MAX {
-            return false;
-        }
-        self.misses = 0;
-        self.window.slow_start();
-        true
     }
 
     /// Since when the server has acknowledged nothing.
@@ -239,6 +225,5 @@ impl Uploader {
         self.window.clear();
         self.window.slow_start();
         self.has_stalled = true;
-        self.misses = 0;
     }
 }

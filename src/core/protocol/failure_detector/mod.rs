@@ -478,7 +478,7 @@ impl FailureDetector {
         // before an epoch change or a stall of this process restarted its timeouts.
         let counts_from = expected_since.max(self.watched_since[awaited.id.server.index()]);
         let Some(awaited_since) = begins.min().map(|begin| begin.max(counts_from)) else { return LocalTime::NEVER };
-        self.bursts.timeout_begins(awaited_since).plus(timeouts.promise())
+        self.bursts.timeout_begins_for(awaited_since, view.heard(awaited.id.server)).plus(timeouts.promise())
     }
 
     /// The local time from which an entry with timestamp `ts`, which arrived at `accepted`, waits for promises.

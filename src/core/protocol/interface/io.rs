@@ -114,8 +114,8 @@ pub struct Refused {
     pub is_final: bool,
     /// When to retry, if the refusal is not final.
     pub retry_after: Span,
-    /// R-LATE: the place that the ledger knows for the request's id, if it has dropped the record.
-    pub place: Option<OrderNo>,
+    /// R-LATE: the order number that the detail of a `window_exceeded` speaks of.
+    pub order: Option<OrderNo>,
     /// How many requests the client may have in flight here; 0 if unspecified.
     pub grant: u16,
 }
@@ -125,7 +125,7 @@ impl Refused {
     pub(crate) fn new(key: RequestKey, why: Why, retry_after: Option<Span>, grant: u16) -> Self {
         let is_final = retry_after.is_none();
         let retry_after = retry_after.unwrap_or_default();
-        Self { key, why: why.refusal(), detail: why.detail(), is_final, retry_after, place: None, grant }
+        Self { key, why: why.refusal(), detail: why.detail(), is_final, retry_after, order: None, grant }
     }
 }
 

@@ -32,7 +32,7 @@ use crate::replica::{Counters, Replica};
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 const NO_ROOM: Span = Span::millis(5);
-const UNAVAILABLE: Span = Span::millis(50);
+pub(super) const UNAVAILABLE: Span = Span::millis(50);
 /// The retry delay of a refusal that is not final, and asks for no wait.
 const NO_DELAY: Span = Span::new(0);
 /// The request number of an entry that ends a session.
@@ -45,7 +45,7 @@ pub(super) struct Deferral {
 }
 
 impl Deferral {
-    fn new(why: impl Into<Why>, retry_after: Span) -> Self {
+    pub(super) fn new(why: impl Into<Why>, retry_after: Span) -> Self {
         Self { why: why.into(), retry_after }
     }
 }
@@ -343,8 +343,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// R-LATE: adds to the ledger's `window_exceeded` what the client needs to look for the transaction's place. The
-    /// client sends the transaction again only if it is told that nothing but its token is wrong.
+    /// R-LATE-REPEAT: adds to the ledger's `window_exceeded` what the client needs to look for the transaction's place.
+    /// The client sends the transaction again only if it is told that nothing but its token is wrong.
     #[cold]
     pub(crate) fn explain_lateness(&self, refused: Refused, tx: TxId, is_token_too_old: bool) -> Refused {
         if refused.why != Refusal::WindowExceeded || refused.detail != 0 {
@@ -358,12 +358,14 @@ impl<W: Copy> Replica<W> {
             _ => return refused,
         };
         mutate!(SearchOnlyAfterToken in self.settings.mutation() => let place = None);
-        let detail = match place {
-            Some(_) => RefusedMessage::ID_IN_USE,
-            None if is_token_too_old => RefusedMessage::TOKEN_TOO_OLD,
-            None => 0,
-        };
-        Refused { detail, place, ..refused }
+        match place {
+            Some(_) => Refused { detail: RefusedMessage::ID_IN_USE, order: place, ..refused },
+            None if is_token_too_old => {
+                let last_forgotten = OrderNo::new(self.ledger.ids_from().get().saturating_sub(1));
+                Refused { detail: RefusedMessage::TOKEN_TOO_OLD, order: Some(last_forgotten), ..refused }
+            }
+            None => refused,
+        }
     }
 
     /// Joins a request to its earlier copy if that is in flight. Otherwise stamps it, if there is a quorum and room.

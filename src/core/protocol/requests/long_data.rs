@@ -7,11 +7,13 @@
 //! **Invariants**: no other request's pieces come between those of one request. All are stamped in one step, and
 //! nothing is admitted while entries wait to be stamped again.
 //! **Limits**: `write.data_max`, and what the ring of this server's stream holds beside its reserve (R-ROOM).
+use ordain_flow::Cost;
 use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, Refusal, Span, TxId};
 use ordain_wire::command::LeadingPiece;
 use ordain_wire::data::voting::MESSAGE_MAX;
 use ordain_wire::frame::Since;
 
+use super::admission::{Deferral, UNAVAILABLE};
 use super::in_flight::RequestKey;
 use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::InSession;
@@ -56,24 +58,33 @@ impl<W: Copy> Replica<W> {
         self.streams.pieces_max() * DATA_MAX
     }
 
-    /// Refuses a request whose data exceeds the limit, so that it needs no buffer. Returns whether it
-    /// has. Any other is judged when it is whole.
-    pub fn refuse_upload_if_too_long(
-        &mut self,
-        now: Now,
-        upload: &UploadHead,
-        waiter: W,
-        out: &mut impl Outbox<W>,
-    ) -> bool {
-        if upload.len <= self.data_max_for(upload.may_be_message) {
+    /// R-UPLOAD-EARLY: refuses a request at its first piece if it would be refused once it is whole. Its data then takes
+    /// neither a buffer nor the link, which the peers' frames share. Returns whether it was refused.
+    pub fn refuse_upload_early(&mut self, now: Now, upload: &UploadHead, waiter: W, out: &mut impl Outbox<W>) -> bool {
+        if self.is_owed_outcome(upload.key) {
             return false;
         }
-        let Err(deferral) = self.judge_too_long(now, upload.tx, upload.since, upload.len) else { return false };
-        if self.refuses_all_requests() || self.is_owed_outcome(upload.key) {
-            return false;
-        }
+        let Err(deferral) = self.judge_upload(now, upload) else { return false };
         self.refuse(upload.key, waiter, deferral.why, Some(deferral.retry_after), out);
         true
+    }
+
+    fn judge_upload(&mut self, now: Now, upload: &UploadHead) -> Result<(), Deferral> {
+        // The few pieces of short data are on their way already.
+        if upload.len <= DATA_MAX {
+            return Ok(());
+        }
+        if self.refuses_all_requests() {
+            return Err(Deferral::new(Refusal::NotMember, UNAVAILABLE));
+        }
+        if upload.len > self.data_max_for(upload.may_be_message) {
+            self.judge_too_long(now, upload.tx, upload.since, upload.len)?;
+        }
+        let cost = Cost::default().with_data(upload.len);
+        match self.flow.check_capacity(now.local, upload.key.principal, cost) {
+            Ok(_) => Ok(()),
+            Err(retry_after) => Err(Deferral::new(Refusal::Overloaded, retry_after)),
+        }
     }
 
     /// R-UPLOAD-BUFFER: refuses a request as `overloaded`, because there is no buffer for its data.

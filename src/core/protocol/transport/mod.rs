@@ -7,7 +7,6 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | [`path_mtu`] | the largest datagram that one path carries (RFC 8899) |
 //! | `reassembly` | joins fragments |
 //! | `round_trip` | the round trip to each peer, from pings |
 //! | [`anti_replay`] | in front of the replica: which datagrams reach it |
@@ -19,9 +18,9 @@ use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::header::HEADER_LEN_MAX;
 use ordain_wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
+use ordain_wire::path_mtu::{BASE_MTU, PathMtu, Round};
 use ordain_wire::{BodyWriter, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 
-use self::path_mtu::{BASE_MTU, PathMtu, Round};
 use self::reassembly::{Reassembled, Reassembly};
 use self::round_trip::{PING_LEN, RoundTrips, RttChange};
 use super::interface::io::{Sender, To};
@@ -30,7 +29,6 @@ use super::membership::announcements::Announcement;
 use super::quorum::Quorum;
 
 pub mod anti_replay;
-pub mod path_mtu;
 pub mod peer_addresses;
 mod reassembly;
 pub(crate) mod round_trip;

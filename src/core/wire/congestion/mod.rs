@@ -32,6 +32,8 @@ pub enum Transmission {
     First,
     /// An acknowledgement may be for either copy, and so gives no round trip (Karn's rule).
     Repeated,
+    /// It repeats a part of the newest datagram. Whichever copy is acknowledged, it has overtaken all earlier ones.
+    Probe,
 }
 
 #[derive(Clone, Debug)]
@@ -161,7 +163,7 @@ impl<T> Window<T> {
             }
         }
         // What comes sooner than any round trip acknowledges an earlier copy, and proves nothing (RFC 8985, 6.2).
-        if transmission == Transmission::First || took >= self.controller.base() {
+        if transmission != Transmission::Repeated || took >= self.controller.base() {
             self.overtaken = self.overtaken.max(index);
         }
         self.acknowledged_at = now;

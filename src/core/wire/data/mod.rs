@@ -2,6 +2,7 @@
 
 pub mod backlog;
 pub mod cursor;
+pub mod echo;
 pub mod find;
 pub mod missing;
 pub mod read;

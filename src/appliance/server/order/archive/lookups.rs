@@ -71,6 +71,17 @@ fn search_for(find: &Find) -> Search {
     Search::new(find.tx, find.after, find.landmark.cut())
 }
 
+/// The mutation `RetryAcrossHoles`: takes missing transactions for proof that the id is new.
+fn wrongly_ignore_holes<T>(
+    found: Result<cache::Search<T>, Unread>,
+    ledger: &Ledger,
+) -> Result<cache::Search<T>, Unread> {
+    match found {
+        Ok(cache::Search::Gone) | Err(Unread::Elsewhere) => Ok(cache::Search::Absent { through: ledger.last_order() }),
+        other => other,
+    }
+}
+
 /// A transaction with the id that is sought.
 struct Candidate<'a, P> {
     order: OrderNo,
@@ -179,8 +190,7 @@ impl Out {
     ) -> Progress {
         let tx = lookup.find.tx;
         let found = cache.find(lookup.waiter.reply.address, tx, Some(after));
-        mutate!(RetryAcrossHoles in mutation, if matches!(found, Ok(cache::Search::Gone) | Err(Unread::Elsewhere)) =>
-            let found = Ok(cache::Search::Absent { through: ledger.last_order() }));
+        mutate!(RetryAcrossHoles in mutation => let found = wrongly_ignore_holes(found, ledger));
         let progress = match found {
             Err(Unread::Pending) => return Progress::Waits,
             Err(Unread::Elsewhere) => return self.refuse_lookup(lookup, Refusal::NotMember, Refused::ARCHIVE_GAP),

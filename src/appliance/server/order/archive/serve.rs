@@ -9,11 +9,11 @@
 use ordain_protocol::ledger::Encoded;
 use ordain_protocol::replica::Replica;
 use ordain_protocol::replica::{Outbox as _, To};
-use ordain_protocol::transport::path_mtu::BASE_MTU;
 use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::archive::{ArchiveMessage, Fetch, Fetched, Holding, Report};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::data::read::Cursor;
+use ordain_wire::path_mtu::BASE_MTU;
 use ordain_wire::{BodyWriter, PAYLOAD_MAX, aegis, body_max};
 
 use super::cache::Unread;

@@ -139,8 +139,7 @@ fn begin(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Wa
     }
     let may_be_message = votes::any_reserved(Participants::new(slot.payload()));
     let head = UploadHead { key: id.key, tx: slot.tx, since: slot.since, len: slot.piece().total, may_be_message };
-    let is_too_long = replica.refuse_upload_if_too_long(now, &head, waiter, out);
-    if is_too_long {
+    if replica.refuse_upload_early(now, &head, waiter, out) {
         out.uploads.note_refusal(now.local, id, slot.is_retry);
         return;
     }

@@ -1,6 +1,5 @@
 //! What a subscription does with a page: judges its server, adds it to the stream, and adapts the window.
 
-use ordain_session::sans_io::path_mtu::TO_SMALLEST;
 use ordain_types::{LocalTime, ServerId, Span, mutate};
 use ordain_wire::OVERHEAD;
 use ordain_wire::bytes::HEAD_LEN;
@@ -8,6 +7,7 @@ use ordain_wire::data::read::{PAGE_CHARGE, Transactions};
 
 use super::{FAILURES_FOR_SHORTEST, Machine, READ_ID, WINDOW_MIN};
 use crate::subscription::attachment::{Health, Lead};
+use crate::subscription::page_size::TO_SMALLEST;
 use crate::subscription::search::Obstacle;
 use crate::subscription::stream::{Invalid, Stream};
 

@@ -175,7 +175,7 @@ impl Machine {
         self.latest.on_order(now, sent, head.order);
         self.latest.on_answer(Landmark::of(head.order, head.ts, self.pool.get(last_slot).tx));
         self.health[server_index].measure(now, now.since(sent));
-        self.count_answers(now, server, last_slot, len);
+        self.count_answers(server, last_slot, len);
         self.credits[server_index].leave_run(len, len as usize * usize::from(answer_bytes));
         // All were first attempts, so they have waited at backoff level 0.
         self.pool.queues.remove_run(&mut self.wait[server_index][0], first_slot, last_slot);
@@ -183,9 +183,13 @@ impl Machine {
     }
 
     #[inline(always)]
-    fn count_answers(&mut self, now: LocalTime, server: ServerId, last: u32, count: u32) {
+    fn count_answers(&mut self, server: ServerId, last: u32, count: u32) {
         self.order.on_answers(server, count);
-        self.confirm_size(now, server, last);
+        let flight = self.pool.get(last);
+        if flight.attempts == 1 && flight.asked == server {
+            // `resent` is the time of the latest attempt, which here is the only one.
+            self.health[server.index()].note_answer(flight.resent);
+        }
         self.budget.answered(count);
         self.credits[server.index()].answered(count);
     }
@@ -228,7 +232,7 @@ impl Machine {
             if !was_held {
                 self.measure(now, server, slot);
             }
-            self.count_answers(now, server, slot, 1);
+            self.count_answers(server, slot, 1);
             // That has counted the first piece.
             self.budget.answered(self.pool.get(slot).pieces() - 1);
         }

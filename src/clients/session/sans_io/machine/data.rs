@@ -138,12 +138,11 @@ impl Machine {
         uploader.advance(now);
     }
 
-    /// By how many steps the answer to the next piece must be smaller than usual.
-    pub(super) fn upload_size_steps(&mut self, server: ServerId) -> u8 {
-        let Some(piece) = self.uploaders[server.index()].next() else { return 0 };
+    /// Whether the answer to the next piece must have the size that every path carries.
+    pub(super) fn upload_needs_smallest(&mut self, server: ServerId) -> bool {
+        let Some(piece) = self.uploaders[server.index()].next() else { return false };
         let flight = self.pool.get(piece.slot);
-        let earlier_attempts = flight.attempts.saturating_sub(flight.upload.has_begun.into());
-        u8::try_from(earlier_attempts).unwrap_or(u8::MAX).min(2)
+        flight.attempts >= 2 + u32::from(flight.upload.has_begun)
     }
 
     /// Writes as many pieces as fit, and as the window allows.
@@ -195,7 +194,10 @@ impl Machine {
             *self.pool.repeated_in(slot, server) = self.connections[server.index()].packet().short_number();
         }
         if is_first {
-            self.pool.get_mut(slot).upload.level = self.count_attempt(slot, now, server, 0);
+            self.pool.get_mut(slot).upload.level = self.count_attempt(slot, now, server);
+        }
+        if self.uploaders[server.index()].has_timed_out() {
+            self.suspect_size(server, now);
         }
         let uploader = &mut self.uploaders[server.index()];
         if self.auth.acknowledges_pieces(server) {
@@ -233,9 +235,6 @@ impl Machine {
         }
         let is_progress = uploader.acknowledge(slot, missing);
         self.credits[server.index()].set_path_bytes(uploader.window_bytes());
-        if uploader.take_black_hole() {
-            self.mtu[server.index()].outbound.step_down(1, now);
-        }
         let len = usize::from(flight.data_len);
         if missing.is_empty() && flight.upload.has_sent_end {
             self.await_answer(slot, now);

@@ -247,7 +247,7 @@ impl Machine {
             // of a retry may be about a loss that is repaired already. A further loss then shows when a new request is
             // refused, or by a timeout.
             // The lost datagram may have been too long for the path.
-            self.suspect_size(head, now);
+            self.suspect_size(server, now);
             // Like a held request, the head is resent because of another one, so its response time is not measured.
             self.pool.get_mut(head).was_held = true;
             self.resend(head, server);

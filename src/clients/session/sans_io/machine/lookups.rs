@@ -6,7 +6,8 @@
 //!
 //! **In a sender's order**, the retries behind the refused one are looked up with it. After a long outage they are
 //! likely to be as late, and each would otherwise take a round of its own.
-//! **Invariant**: a request gets a later token only from an ABSENT, and never if the ledger has recognized its id.
+//! **Invariant**: a request gets a later token only from an ABSENT, and never if the ledger has recognized its id
+//! (R-LATE-REPEAT).
 //! **Limits**: [`ASKED_MAX`] lookups are under way at once. FINDs go in the smallest datagrams, which every path carries.
 
 use std::collections::VecDeque;
@@ -36,12 +37,12 @@ const UNKNOWN: RefusalDetails =
 /// What an ABSENT means for a request. That depends on why the ledger has refused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IfAbsent {
-    /// Only its token was too old.
-    SendAgain,
-    /// The ledger has named a place for its id, so the server that misses it lags.
-    AskAnother,
-    /// The refusal has another cause, which a later token would not remove.
-    GiveUp,
+    /// Only its token was too old. The ledger has refused it when it remembered the ids after this number.
+    SendAgainFrom(OrderNo),
+    /// It is behind a refused request, and was not refused itself.
+    SendInTurn,
+    /// A later token would not remove the refusal's cause. A server that has not reached this number only lags.
+    GiveUpFrom(OrderNo),
 }
 
 /// What the present server has been asked.
@@ -125,12 +126,14 @@ impl Machine {
             self.turn_to(now, server);
         }
         let token = self.pool.get(slot).since.unwrap_or_default();
+        let named = refused.order_near(token.max(self.latest.last));
         let detail = refused.detail;
         mutate!(KeepTokenOfKnownId => let detail = Refused::TOKEN_TOO_OLD);
         let (after, if_absent) = match detail {
-            Refused::TOKEN_TOO_OLD => (token, IfAbsent::SendAgain),
-            Refused::ID_IN_USE => (refused.start_of_search(token), IfAbsent::AskAnother),
-            _ => (token, IfAbsent::GiveUp),
+            Refused::TOKEN_TOO_OLD => (token, IfAbsent::SendAgainFrom(named)),
+            // A repeat that has lost its first token brings one that is later than its place.
+            Refused::ID_IN_USE => (token.min(OrderNo::new(named.get().saturating_sub(1))), IfAbsent::GiveUpFrom(named)),
+            _ => (token, IfAbsent::GiveUpFrom(OrderNo::default())),
         };
         self.begin_lookup(slot, after, if_absent);
         if self.order.is_on {
@@ -145,7 +148,7 @@ impl Machine {
             next = self.pool.ages.after(slot);
             let flight = self.pool.get(slot);
             if let Some(token) = flight.since.filter(|_| flight.has_given_token && flight.lateness == Lateness::None) {
-                self.begin_lookup(slot, token, IfAbsent::SendAgain);
+                self.begin_lookup(slot, token, IfAbsent::SendInTurn);
             }
         }
     }
@@ -282,26 +285,35 @@ impl Machine {
 
     fn on_absent(&mut self, lookup: &Lookup, through: Landmark) {
         let slot = lookup.slot;
-        // The server has not checked what the client has learnt of the order's history since it has asked.
-        let is_unchecked = self.before_loss.is_some() || self.pool.get(slot).has_new_landmark;
-        // A refused request needs a later token than it had. A follower was not refused, and may keep its own.
-        let is_progress = through.order > lookup.after || self.is_follower(slot);
+        if self.before_loss.is_some() || self.pool.get(slot).has_new_landmark {
+            // The server has not checked what the client has learnt of the order's history since it has asked.
+            return;
+        }
+        // A late call has skipped the numbers after its token, so it may have a place whatever this search has found.
+        let has_skipped = self.pool.token(slot).is_some_and(|token| token.order() < lookup.after);
         match lookup.if_absent {
-            IfAbsent::SendAgain if is_progress && !is_unchecked => {
-                self.end_lookup(slot);
-                if through.order > lookup.after {
-                    // With the landmark, the servers refuse the token if a rollback has changed what was searched.
-                    let token = RetryToken::new(self.instance, through.order).knowing(through);
-                    self.pool.set_token(slot, token);
-                    self.pool.get_mut(slot).since = Some(through.order);
-                }
-                if !self.order.is_on {
-                    // Its session remembers the refusal of its present number.
-                    self.renumber(slot);
-                }
+            // The search has covered all ids that the ledger had forgotten, and it had not got this one. So no attempt
+            // with the old token has a place, or can get one.
+            IfAbsent::SendAgainFrom(forgotten) if through.order >= forgotten => {
+                let flight = self.pool.get_mut(slot);
+                flight.settle_all_attempts();
+                flight.is_unsure = has_skipped;
             }
-            IfAbsent::SendAgain | IfAbsent::AskAnother => {}
-            IfAbsent::GiveUp => self.note_unknown(slot),
+            IfAbsent::SendInTurn => {}
+            IfAbsent::GiveUpFrom(place) if through.order >= place => return self.note_unknown(slot),
+            IfAbsent::SendAgainFrom(_) | IfAbsent::GiveUpFrom(_) => return,
+        }
+        self.end_lookup(slot);
+        if through.order > lookup.after {
+            self.pool.get_mut(slot).since = Some(through.order);
+            if !has_skipped {
+                // With the landmark, the servers refuse the token if a rollback has changed what was searched.
+                self.pool.set_token(slot, RetryToken::new(self.instance, through.order).knowing(through));
+            }
+        }
+        if !self.order.is_on {
+            // Its session remembers the refusal of its present number.
+            self.renumber(slot);
         }
     }
 

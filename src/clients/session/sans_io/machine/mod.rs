@@ -4,6 +4,7 @@ mod address_validation;
 mod answers;
 mod connection;
 mod data;
+mod finish;
 mod handshake;
 mod health_checks;
 mod history;
@@ -30,29 +31,29 @@ use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::client::{OpenedSession, ToClient, parse_to_client};
 use ordain_wire::connection::Connection;
+use ordain_wire::data::echo::Echo;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::{Ancestry, HistoryView};
 use ordain_wire::since::of_session;
 use ordain_wire::timing::Timing;
-use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN, Participants};
+use ordain_wire::{ClientEnvelope, DropReason, Notice, Opened, PAYLOAD_MAX, PAYLOAD_MIN};
 
 use self::lookups::Lookups;
+use self::path_mtu::Path;
 use super::auth::Authenticator;
 use super::backoff::{REFUSED_LEVELS, WAITS};
 use super::connection::ServerConnection;
 use super::credits::Credits;
 use super::in_flight::{InFlight, Links, List, Pool, Queue};
 use super::latest_order::LatestOrder;
-use super::path_mtu::PathMtu;
-use super::provisional::{Store, digest};
+use super::provisional::Store;
 use super::reassembly::Reassembler;
 use super::retry_budget::RetryBudget;
 use super::sender_order::SenderOrder;
 use super::server_health::ServerHealth;
 use super::sessions::Sessions;
 use super::types::{
-    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Measured, Proof, RefusalDetails,
-    RefusedSession, ServerView, SubmitError,
+    Ask, Choice, Config, Counters, End, Event, Handle, RefusalDetails, RefusedSession, ServerView, SubmitError,
 };
 use super::uploader::Uploader;
 use crate::instance_quorum::InstanceReports;
@@ -139,7 +140,9 @@ pub struct Machine {
     /// The servers whose health check is still to be sent.
     unsent_checks: ServerSet,
     credits: [Credits; SERVERS_MAX],
-    mtu: [PathMtu; SERVERS_MAX],
+    paths: [Path; SERVERS_MAX],
+    /// No path is probed before this time.
+    probes_due: LocalTime,
     /// The CHALLENGE of each server that is still to be answered.
     challenges: [Option<Challenge>; SERVERS_MAX],
     connections: [ServerConnection; SERVERS_MAX],
@@ -226,7 +229,8 @@ impl Machine {
             health: [ServerHealth::default(); SERVERS_MAX],
             unsent_checks: ServerSet::EMPTY,
             credits: [Credits::new(config.receive_buffer / config.servers); SERVERS_MAX],
-            mtu: [PathMtu::default(); SERVERS_MAX],
+            paths: [Path::new(config.payload_max, config.seed); SERVERS_MAX],
+            probes_due: LocalTime::NEVER,
             challenges: [None; SERVERS_MAX],
             connections: Default::default(),
             budget: RetryBudget::default(),
@@ -340,6 +344,9 @@ impl Machine {
         if let Some(connection) = Connection::of(body) {
             return self.on_connection(now, server, connection);
         }
+        if let Some(echo) = Echo::of(body) {
+            return self.on_echo(now, server, echo);
+        }
         let Ok(mut messages) = parse_to_client(body, envelope.session) else { return self.drop(DropReason::Malformed) };
         if envelope.instance != Instance::NONE && envelope.instance != self.instance {
             let verdict = self.on_other_instance(now, server, &envelope, body, sink);
@@ -432,12 +439,15 @@ impl Machine {
         self.credits[server_index].bdp.update(now, self.health[server_index].round_trip());
         self.credits[server_index].on_credit(now, Notice::of(datagram));
         self.latest.expect_within(self.health[server_index].usual_within());
-        self.mtu[server_index].inbound.on_delivered(datagram.len(), self.config.payload_max);
     }
 
     /// Handles the retries and timeouts that are due.
     pub fn tick(&mut self, now: LocalTime, sink: &mut impl FnMut(Event<'_>)) {
         while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
+            if let flight @ InFlight { queue: Queue::Wait(_), .. } = self.pool.get(slot) {
+                // A deadline may be too short for a retry, and so for any other sign of loss.
+                self.suspect_size(flight.asked, now);
+            }
             self.time_out(slot, sink);
         }
         if self.upload_count > 0 {
@@ -460,6 +470,9 @@ impl Machine {
         self.assign_sessions(now);
         self.send_held(now);
         self.reopen(now);
+        if self.probes_due <= now {
+            self.poll_paths(now);
+        }
         if self.latest.due().is_some() {
             self.poll_probe(now);
         }
@@ -507,6 +520,7 @@ impl Machine {
             let has_request = self.out[*index].first().is_some() && self.may_pass_uploads(server(*index));
             ((has_request || self.has_piece_ready(server(*index))) && !is_blocked)
                 || opens
+                || self.paths[*index].has_unsent_probe()
                 || (self.lookups.has_unsent(server(*index)) && !is_blocked)
                 || self.challenges[*index].is_some()
         };
@@ -531,8 +545,7 @@ impl Machine {
             .chain(others)
             .chain(self.order.due)
             .chain(self.lookups.due())
-            .min()
-            .unwrap_or(LocalTime::NEVER)
+            .fold(self.probes_due, LocalTime::min)
     }
 
     /// After [`SubmitError::Full`]: the latest time at which to try again, if the servers apply backpressure. An answer
@@ -694,111 +707,6 @@ impl Machine {
         if queue.is_at_server() {
             self.credits[server_index].leave(answer_bytes);
             self.credits[server_index].remove_long_data(long_len);
-        }
-    }
-
-    /// Ends a request, and those that cannot go on without it.
-    #[inline(always)]
-    fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
-        if matches!(end, End::Unanswered) {
-            self.note_if_left_at_gap(slot);
-        }
-        if !matches!(end, End::Ordered(_)) && self.order.is_on {
-            return self.fail_from(slot, end, sink);
-        }
-        self.finish_one(slot, end, order, sink);
-    }
-
-    /// Reports how a request ended, and frees its slot.
-    #[inline(always)]
-    fn finish_one(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
-        let queue = self.pool.get(slot).queue;
-        self.dequeue(slot);
-        self.pool.ages.remove(&mut self.age, slot);
-        let done = self.completion(slot, end);
-        let corrected = done.early.is_some_and(|early| early.proof == Proof::Corrected);
-        sink(Event::Done(done));
-        self.counters.corrected += u64::from(corrected);
-        let flight = self.pool.get(slot);
-        let session = flight.session;
-        let request = flight.request;
-        if let Some(assembly) = flight.assembly {
-            self.answers.release(assembly);
-        }
-        if let Some(kept) = flight.early.and_then(|early| early.kept) {
-            self.store.release(kept);
-        }
-        self.pool.release_long_data(slot);
-        self.pool.release(slot);
-        // A request that waits for a session, or for its turn, may have no number to free.
-        if queue != Queue::Sessionless && request.get() != 0 {
-            self.release(session, request, order);
-        }
-    }
-
-    /// Builds the report for a request that ends, or is answered provisionally, with `end`.
-    #[inline(always)]
-    fn completion<'a>(&'a self, slot: u32, end: End<'a>) -> Completion<'a> {
-        let flight = self.pool.get(slot);
-        let early = flight.early.map(|early| {
-            let proof = match end {
-                End::Ordered(view) if view.head().provisional => Proof::Open,
-                End::Ordered(view) if digest(&view) == early.digest => Proof::Confirmed,
-                End::Ordered(_) | End::Refused(_) => Proof::Corrected,
-                End::Unanswered | End::InstanceChanged(_) => Proof::Open,
-            };
-            Early { told: early.reported, proof }
-        });
-        let given = self.pool.token(slot);
-        let token = match end {
-            // In the new order, the next attempt is the first.
-            End::InstanceChanged(_) => None,
-            _ => given.or(flight.since.map(|since| self.token_since(since))),
-        };
-        let loss = match (end, given) {
-            (End::Unanswered, Some(given)) => self.loss_of(slot, given),
-            _ => None,
-        };
-        Completion {
-            handle: Handle { slot, generation: flight.generation },
-            user: flight.user,
-            session: self.sessions.get(flight.session).id,
-            request: self.sessions.shown(flight.request),
-            tx: flight.tx,
-            depth: flight.depth,
-            participants: Participants::new(self.pool.participants(slot)),
-            data_len: flight.data_len,
-            // While most servers are silent, the limit of another says nothing about the outcome.
-            data_max: if flight.have_enough_refused(self.config.servers) { flight.data_max } else { 0 },
-            server: flight.first,
-            instance: self.instance,
-            submitted: flight.submitted,
-            sent: flight.sent,
-            attempts: flight.attempts,
-            // A refusal at a gap only travels as `not_member`, and `data_too_long` as `malformed`. Both would mislead.
-            said: flight
-                .last_refusal
-                .filter(|verdict| !verdict.is_at_gap() && flight.data_max == 0)
-                .map(|verdict| verdict.refusal),
-            early,
-            token,
-            loss,
-            measured: if flight.is_timed { self.measured(flight) } else { Measured::Unasked },
-            end,
-        }
-    }
-
-    /// Frees a request number in its session's window.
-    #[inline(always)]
-    fn release(&mut self, session: u32, request: RequestNo, order: OrderNo) {
-        self.sessions.finish_request(session, request, order);
-        self.renew_if_lost(session);
-    }
-
-    #[inline(always)]
-    fn renew_if_lost(&mut self, session: u32) {
-        if self.sessions.renewable(session) {
-            self.start_open(session);
         }
     }
 }

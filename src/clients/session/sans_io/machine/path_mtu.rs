@@ -1,114 +1,120 @@
-//! Feeds the evidence of attempts and answers into the datagram size of each path.
+//! R-CLIENT-MTU: finds the longest datagram that the path to a server carries in both directions.
+//!
+//! The client probes as servers do ([`ordain_wire::path_mtu`]), but only after a timeout, so a sound path costs nothing.
+//! A request's second retry does not wait for the result: it has the size that every path carries, and so has its answer.
+//! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling.
 
-use ordain_types::{LocalTime, ServerId};
-use ordain_wire::PAYLOAD_MIN;
+use ordain_types::{LocalTime, ServerId, SessionId, Span};
+use ordain_wire::bulk::Extras;
+use ordain_wire::data::echo::Echo;
+use ordain_wire::path_mtu::{PathMtu, Round};
+use ordain_wire::{BodyWriter, ENVELOPE_LEN, PAYLOAD_MIN, body_max};
 
-use super::Machine;
-use crate::sans_io::in_flight::InFlight;
-use crate::sans_io::path_mtu::{BACKOFF_MAX, PathMtu, TO_SMALLEST};
+use super::{Machine, server};
+
+/// How long the kernel's limit is used. It reports that again if it still holds.
+const CEILING_TTL: Span = Span::secs(60);
+
+/// The path to one server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Path {
+    mtu: PathMtu,
+    /// The latest probes, and how many of them were sent.
+    round: Option<(Round, usize)>,
+    /// The size that the kernel has reported, and when that expires.
+    ceiling: Option<(usize, LocalTime)>,
+}
+
+impl Path {
+    pub(super) fn new(payload_max: usize, nonce: u64) -> Self {
+        Self { mtu: PathMtu::new(payload_max, nonce), round: None, ceiling: None }
+    }
+
+    /// The longest datagram for a first attempt.
+    #[inline]
+    pub(super) fn limit(&self, now: LocalTime) -> usize {
+        self.mtu.carries().min(self.ceiling(now)).max(PAYLOAD_MIN)
+    }
+
+    #[inline]
+    pub(super) const fn has_unsent_probe(&self) -> bool {
+        self.round.is_some()
+    }
+
+    #[inline]
+    fn ceiling(&self, now: LocalTime) -> usize {
+        self.ceiling.filter(|(_, until)| now < *until).map_or(usize::MAX, |(ceiling, _)| ceiling)
+    }
+}
 
 impl Machine {
     /// Records the longest datagram that the kernel sends to a server without fragments.
     pub fn path_carries(&mut self, server: ServerId, bytes: usize, now: LocalTime) {
-        let ceiling = (bytes < self.config.payload_max).then(|| (bytes.max(PAYLOAD_MIN), now.plus(BACKOFF_MAX)));
-        let PathMtu { outbound, inbound, .. } = &mut self.mtu[server.index()];
-        outbound.ceiling = ceiling;
-        inbound.ceiling = ceiling;
+        self.paths[server.index()].ceiling = Some((bytes, now.plus(CEILING_TTL)));
     }
 
     /// Whether to send the next datagram to this server without coalescing. A path that loses long datagrams also loses
     /// coalesced ones.
     #[must_use]
     pub fn sends_alone(&self, server: ServerId) -> bool {
-        let PathMtu { outbound, inbound, .. } = &self.mtu[server.index()];
-        outbound.level + inbound.level > 0 || self.next_is_retry(server)
+        let path = &self.paths[server.index()];
+        path.mtu.is_narrow() || path.has_unsent_probe() || self.next_is_retry(server)
     }
 
-    /// The longest datagram for the next attempt of a request at this server.
-    pub(super) fn size_limit(&self, server: ServerId, flight: &InFlight) -> usize {
-        self.mtu[server.index()].outbound.below(self.config.payload_max, flight.size_steps())
+    /// Has the path to a server checked, because a datagram to it or from it was lost.
+    pub(super) fn suspect_size(&mut self, server: ServerId, now: LocalTime) {
+        if self.auth.offered(server).has_upload_acks() && self.config.payload_max > PAYLOAD_MIN {
+            let mtu = &mut self.paths[server.index()].mtu;
+            mtu.suspect(now);
+            self.probes_due = self.probes_due.min(mtu.due());
+        }
     }
 
-    /// Records an answer or a refusal that shows that the short data of a request got through.
-    #[inline]
-    pub(super) fn on_data_arrived(&mut self, now: LocalTime, slot: u32) {
-        let flight = self.pool.get(slot);
-        if flight.data_len > 0 && !flight.has_long_data() {
-            for server in flight.tried {
-                self.mtu[server.index()].on_data_arrived(flight, now);
+    /// Begins the rounds of probes that are due.
+    #[cold]
+    pub(super) fn poll_paths(&mut self, now: LocalTime) {
+        self.probes_due = LocalTime::NEVER;
+        for index in 0..self.config.servers {
+            let timeout = self.attempt_timeout(server(index), 0);
+            let path = &mut self.paths[index];
+            if let Some(round) = path.mtu.round(now) {
+                path.round = Some((round, 0));
+                path.mtu.extend_timeout(timeout);
             }
+            self.probes_due = self.probes_due.min(path.mtu.due());
         }
     }
 
-    /// Records an answer. If the request was sent only once, datagrams of its length get through.
-    #[inline]
-    pub(super) fn confirm_size(&mut self, now: LocalTime, server: ServerId, slot: u32) {
-        self.on_data_arrived(now, slot);
-        let flight = self.pool.get(slot);
-        if flight.attempts == 1 && flight.asked == server {
-            // `resent` is the time of the latest attempt, which here is the only one.
-            self.health[server.index()].note_answer(flight.resent);
-            let mtu = &mut self.mtu[server.index()];
-            mtu.unanswered_since = None;
-            mtu.outbound.on_delivered(flight.datagram_len.into(), self.config.payload_max);
-        }
+    /// Writes the next probe for this server, and returns the datagram's length.
+    #[cold]
+    pub(super) fn fill_probe(&mut self, now: LocalTime, server: ServerId, buf: &mut [u8]) -> usize {
+        let path = &mut self.paths[server.index()];
+        let Some((round, sent)) = path.round.take() else { return 0 };
+        // The last probe of a round fits every path. One that the kernel would refuse counts as lost.
+        let longest = path.ceiling(now).min(buf.len()).max(PAYLOAD_MIN);
+        let sizes = round.sizes.as_slice();
+        let index = (sent..sizes.len()).find(|index| usize::from(sizes[*index]) <= longest).expect("the last fits");
+        path.round = (index + 1 < sizes.len()).then_some((round, index + 1));
+
+        let size = sizes[index];
+        let offered = self.auth.offered(server);
+        let body_len = body_max(size.into()) - self.nonce_len(offered);
+        let echo = Echo { nonce: round.first.wrapping_add(index as u64), size, padding: body_len - Echo::BODY_MIN };
+        echo.put(&mut BodyWriter::new(&mut buf[ENVELOPE_LEN..][..body_len])).expect("it is of the body's length");
+        self.seal(offered, SessionId::default(), 0, buf, body_len)
     }
 
-    /// A retry is urgent if it may be the last. Half of the time is kept in hand, as the budget can delay the next.
-    /// A free retry is as urgent, since all others wait for its reply. So is one after a loss on a path in doubt.
-    pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
-        let next_retry = now.plus(self.attempt_timeout(server, 1));
-        let flight = self.pool.get_mut(slot);
-        let do_others_wait = self.budget.is_free_for(slot);
-        let may_be_last = next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
-        let may_be_too_long = self.mtu[flight.asked.index()].calls_for_smallest(flight);
-        flight.is_urgent = do_others_wait || may_be_last || may_be_too_long;
+    /// Takes the reply to a probe. It comes from the server's ingress, and so does not show that the server serves.
+    #[cold]
+    pub(super) fn on_echo(&mut self, now: LocalTime, server: ServerId, echo: Echo) {
+        let mtu = &mut self.paths[server.index()].mtu;
+        mtu.on_probe_reply(echo.nonce, echo.size.into(), now);
+        self.probes_due = self.probes_due.min(mtu.due());
     }
 
-    /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
-    pub(super) fn suspect_size(&mut self, slot: u32, now: LocalTime) {
-        let flight = self.pool.get(slot);
-        if flight.has_long_data() {
-            return;
-        }
-        let health = &self.health[flight.asked.index()];
-        let mtu = &mut self.mtu[flight.asked.index()];
-        // Only a sender that keeps its order sets `was_held`. It wastes all that it sends behind a loss, so a second
-        // loss is evidence enough, even at an avoided server.
-        let was_resent_in_order = flight.was_held && flight.attempts > 1;
-        if was_resent_in_order && mtu.is_lost(health, flight.resent, now) {
-            mtu.outbound.step_down(TO_SMALLEST, now);
-            mtu.inbound.step_down(TO_SMALLEST, now);
-        }
-        // The usual rule follows, which counts no miss once the sizes are the smallest. An avoided server may simply be
-        // down. `is_lost` can start a timer, so each rule calls it only if its other conditions hold.
-        if health.avoid || !mtu.is_lost(health, flight.resent, now) {
-            return;
-        }
-        self.count_missed_datagram(slot, now);
-    }
-
-    /// Counts a miss for the request in `slot`. A sender that keeps its order retries only its oldest request, so the
-    /// later requests of the same datagram are counted here too: only they show the datagram's full size.
+    /// The bytes that encryption adds to a datagram for a server with these extensions.
     #[inline(always)]
-    fn count_missed_datagram(&mut self, slot: u32, now: LocalTime) {
-        let flight = self.pool.get(slot);
-        let mtu = &mut self.mtu[flight.asked.index()];
-        let mut next = Some(slot);
-        let mut previous_len = 0;
-        while let Some(slot) = next {
-            let lost = self.pool.get(slot);
-            // The requests of one datagram have one send time. `datagram_len` is the datagram's length up to the end of
-            // each request, so a smaller value belongs to the next datagram.
-            let is_same_datagram = lost.resent == flight.resent && lost.datagram_len >= previous_len;
-            if !is_same_datagram {
-                break;
-            }
-            mtu.outbound.missed(lost.datagram_len.into(), now);
-            // The answer may have been lost instead, and its length is unknown.
-            mtu.inbound.missed(usize::MAX, now);
-            previous_len = lost.datagram_len;
-            next = if self.order.is_on { self.pool.ages.after(slot) } else { None };
-        }
+    pub(super) fn nonce_len(&self, offered: Extras) -> usize {
+        if self.auth.channel.encrypts() { offered.with(ordain_wire::encryption::Encryption::On).nonce_len() } else { 0 }
     }
 }

@@ -142,7 +142,6 @@ impl Machine {
             // The ledger has refused it already, and another copy's refusal adds nothing.
             return;
         }
-        self.on_data_arrived(now, slot);
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
         }

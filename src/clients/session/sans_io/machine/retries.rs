@@ -233,6 +233,7 @@ impl Machine {
                 self.hold_from(slot);
                 continue;
             }
+            self.suspect_size(server(server_index), now);
             let target = if level == usize::from(CONFIRMING) {
                 self.confirm_target(slot, now)
             } else {
@@ -240,8 +241,6 @@ impl Machine {
             };
             match target {
                 Ok(server) => {
-                    self.suspect_size(slot, now);
-                    self.note_urgency(slot, server, now);
                     self.resend(slot, server);
                 }
                 Err(until) => {

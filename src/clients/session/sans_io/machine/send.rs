@@ -10,7 +10,6 @@ use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
 use ordain_wire::connection::Packet;
 use ordain_wire::data::send::SendView;
-use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
 use ordain_wire::timing::Timed;
@@ -68,11 +67,14 @@ impl Machine {
         if let Some(len) = self.fill_proof(server, buf) {
             return len;
         }
-        self.rotate_sessions();
         let payload_max = self.config.payload_max.min(buf.len());
         if payload_max < PAYLOAD_MIN {
             return 0;
         }
+        if self.paths[server.index()].has_unsent_probe() {
+            return self.fill_probe(now, server, buf);
+        }
+        self.rotate_sessions();
         let cargo = self.choose_cargo(now, server);
         let framing = self.choose_framing(now, server, payload_max, cargo);
         let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(framing.payload)]);
@@ -130,60 +132,53 @@ impl Machine {
     /// Chooses the size, the encryption and the extensions of the next datagram to `server`.
     #[inline(always)]
     fn choose_framing(&mut self, now: LocalTime, server: ServerId, payload_max: usize, cargo: Cargo) -> Framing {
-        // A first attempt has the usual size. A retry is one or two steps smaller, in case the path loses long
-        // datagrams.
-        let size_steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
-        let is_retry = size_steps > 0;
-        let size_steps = match cargo {
-            // Unanswered OPENs shrink too: by one step for their first two retries, and by two steps from the third.
-            Cargo::Handshake => self.open_attempts.div_ceil(2).max(size_steps),
-            Cargo::Requests => size_steps,
-            Cargo::Lookups => 2,
-            Cargo::Pieces => self.upload_size_steps(server),
+        let first = self.out[server.index()].first().map(|slot| self.pool.get(slot));
+        let is_retry = first.is_some_and(|flight| flight.attempts > 0);
+        let needs_smallest = match cargo {
+            Cargo::Requests => first.is_some_and(InFlight::needs_smallest),
+            Cargo::Handshake => self.open_attempts >= 2,
+            Cargo::Lookups => true,
+            Cargo::Pieces => self.upload_needs_smallest(server),
         };
-        let (mut payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);
-        if cargo == Cargo::Pieces && self.auth.acknowledges_pieces(server) {
-            // The acknowledgements show which pieces the path carries, so only the answer's size is in doubt.
-            payload = self.mtu[server.index()].outbound.below(payload_max, 0);
-        }
+        let usual = self.paths[server.index()].limit(now).min(payload_max);
+        let reply_limit = if needs_smallest { PAYLOAD_MIN } else { usual };
+        // Acknowledged pieces are repaired one by one, so the probes have time to find the size for them.
+        let payload = if cargo == Cargo::Pieces && self.auth.acknowledges_pieces(server) { usual } else { reply_limit };
+        // Zero leaves the size of replies to the server.
+        let reply_max = if reply_limit < payload_max { u16::try_from(reply_limit).unwrap_or(0) } else { 0 };
 
         let offered = self.auth.offered(server);
-        let nonce_len = if self.auth.channel.encrypts() { offered.with(Encryption::On).nonce_len() } else { 0 };
+        let nonce_len = self.nonce_len(offered);
         Framing { payload: payload - nonce_len, reply_max, is_retry, nonce_len, offered }
+    }
+
+    /// Numbers the datagram whose body is in `buf`, and seals it. Returns its length.
+    #[inline(always)]
+    fn seal_datagram(&mut self, server: ServerId, framing: &Framing, buf: &mut [u8], body_len: usize) -> usize {
+        // The envelope's session field carries the datagram's packet number. Sessions are named in the body.
+        let packet = self.connections[server.index()].packet().as_session();
+        self.connections[server.index()].note_sent();
+        self.seal(framing.offered, packet, framing.reply_max, buf, body_len)
     }
 
     /// Counts the datagram whose body is in `buf`, adds its envelope, and encrypts or authenticates it. Returns its
     /// length.
     #[inline(always)]
-    fn seal_datagram(&mut self, server: ServerId, framing: &Framing, buf: &mut [u8], body_len: usize) -> usize {
-        self.counters.sent += 1;
-        // The envelope's session field carries the datagram's packet number. Sessions are named in the body.
-        let envelope = self.envelope(self.connections[server.index()].packet().as_session());
-        self.connections[server.index()].note_sent();
-        if self.auth.channel.encrypts() {
-            let head = self.auth.head(framing.reply_max);
-            return self.auth.channel.seal(framing.offered, buf, &envelope, head, body_len);
-        }
-        self.auth.seal(framing.offered, body_len).for_server(buf, &envelope, framing.reply_max, body_len)
-    }
-
-    /// The size limits of a datagram to `server` and of its replies, each lowered by `size_steps` steps.
-    #[inline(always)]
-    fn payload_and_reply_max(
+    pub(super) fn seal(
         &mut self,
-        now: LocalTime,
-        server: ServerId,
-        payload_max: usize,
-        size_steps: u8,
-    ) -> (usize, u16) {
-        let mtu = &mut self.mtu[server.index()];
-        mtu.outbound.expire(now);
-        mtu.inbound.expire(now);
-        let payload = mtu.outbound.below(payload_max, size_steps);
-        let reply_max = mtu.inbound.below(payload_max, size_steps);
-        // Zero leaves the size of replies to the server.
-        let reply_max = if reply_max < payload_max { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
-        (payload, reply_max)
+        offered: Extras,
+        session: SessionId,
+        reply_max: u16,
+        buf: &mut [u8],
+        len: usize,
+    ) -> usize {
+        self.counters.sent += 1;
+        let envelope = self.envelope(session);
+        if self.auth.channel.encrypts() {
+            let head = self.auth.head(reply_max);
+            return self.auth.channel.seal(offered, buf, &envelope, head, len);
+        }
+        self.auth.seal(offered, len).for_server(buf, &envelope, reply_max, len)
     }
 
     /// Lets the next requests use another session.
@@ -233,8 +228,7 @@ impl Machine {
             let flight = self.pool.get(slot);
             let written = self.put_request(slot, is_first, &mut in_force.session, body);
             // A retry starts a new datagram if this one would exceed its size limit.
-            let is_too_long =
-                flight.attempts > 0 && !is_first && body.len() + overhead > self.size_limit(server, flight);
+            let is_too_long = flight.needs_smallest() && !is_first && body.len() + overhead > PAYLOAD_MIN;
             let bytes = match written {
                 Some(bytes) if !is_too_long => bytes,
                 _ => {
@@ -253,11 +247,11 @@ impl Machine {
                 // The next piece goes into this datagram too, if it fits whole.
                 continue;
             }
-            self.note_sent(slot, now, timeout, server, body.len() + overhead);
+            self.note_sent(slot, now, timeout, server);
             requests_left -= 1;
             if requests_left > 0 && !needs_landmarks {
                 // This is the fast path for the following requests that need no prefix of their own.
-                requests_left = self.put_run(slot, requests_left, overhead, body);
+                requests_left = self.put_run(slot, requests_left, body);
             }
         }
     }
@@ -349,7 +343,7 @@ impl Machine {
     /// Nothing is written between them. So each must have the head's session and `since`, and no stored token, which
     /// would need a landmark. A request that has no `since` yet gets the latest order number.
     #[inline(always)]
-    fn put_run(&mut self, head: u32, mut left: usize, overhead: usize, body: &mut BodyWriter<'_>) -> usize {
+    fn put_run(&mut self, head: u32, mut left: usize, body: &mut BodyWriter<'_>) -> usize {
         let InFlight { session, since, asked, sent, expires, .. } = *self.pool.get(head);
         let Some(first) = self.out[asked.index()].first() else { return left };
         let mut slot = first;
@@ -384,7 +378,6 @@ impl Machine {
             flight.attempts_here = 1;
             flight.tried = tried;
             flight.queue = Queue::Wait(0);
-            flight.datagram_len = u16::try_from(body.len() + overhead).unwrap_or(u16::MAX);
             last = Some(slot);
             left -= 1;
             let Some(next) = self.pool.queues.after(slot) else { break };
@@ -412,8 +405,8 @@ impl Machine {
     /// Moves a request that was just written from the server's queue to those that wait for its answer.
     /// `timeout` is that of a first attempt.
     #[inline(always)]
-    fn note_sent(&mut self, slot: u32, now: LocalTime, timeout: Span, server: ServerId, datagram_len: usize) {
-        let level = self.count_attempt(slot, now, server, datagram_len);
+    fn note_sent(&mut self, slot: u32, now: LocalTime, timeout: Span, server: ServerId) {
+        let level = self.count_attempt(slot, now, server);
         let flight = self.pool.get_mut(slot);
         let server_index = server.index();
         flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
@@ -426,7 +419,7 @@ impl Machine {
 
     /// Counts an attempt that is sent now, and returns its level of backoff.
     #[inline(always)]
-    pub(super) fn count_attempt(&mut self, slot: u32, now: LocalTime, server: ServerId, datagram_len: usize) -> u8 {
+    pub(super) fn count_attempt(&mut self, slot: u32, now: LocalTime, server: ServerId) -> u8 {
         let flight = self.pool.get_mut(slot);
         let mut level = 0;
         if flight.attempts == 0 {
@@ -440,7 +433,6 @@ impl Machine {
         flight.attempts += 1;
         flight.has_new_landmark = false;
         flight.attempts_here = flight.attempts_here.saturating_add(1);
-        flight.datagram_len = u16::try_from(datagram_len).unwrap_or(u16::MAX);
         flight.resent = now;
         level
     }

@@ -7,6 +7,7 @@ use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
 use ordain_wire::BodyWriter;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::frame::put_frame;
+use ordain_wire::path_mtu::BASE_MTU;
 use ordain_wire::peer::{Ask, Gone, Own, Pull};
 
 use crate::configuration::Configuration;
@@ -21,7 +22,6 @@ use crate::repair::timeout;
 use crate::repair::view::View;
 use crate::replica::Replica;
 use crate::replication::blocked::Blocked;
-use crate::transport::path_mtu::BASE_MTU;
 
 impl<W: Copy> Replica<W> {
     /// The retransmission timeout for a peer: how long its acknowledgement may take before it counts as late.

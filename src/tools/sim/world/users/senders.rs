@@ -421,6 +421,9 @@ impl World {
             }
             Ok(place) => {
                 self.checks.told_place(&self.workload.asks[call.ask], &call.keys, call.was_sought, place)?;
+                if let Some(turn) = call.turn.filter(|_| call.was_sought) {
+                    self.checks.turns.note_found(turn);
+                }
                 self.tally.places += 1;
                 self.tally.late_retries +=
                     u64::from(self.checks.has_archives && place.order.get() < call.retained_from);

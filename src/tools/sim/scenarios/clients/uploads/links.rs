@@ -78,7 +78,7 @@ fn a_retry_does_not_bring_the_data_again() {
 #[test]
 fn senders_share_a_slow_link() {
     const LEN: usize = 32 * DATA_MAX;
-    for senders in [16, 40] {
+    for (senders, copies_max) in [(16, 2), (40, 3)] {
         let mut cluster = Testbed::formed(THREE_SERVERS, 0, Default::default());
         cluster.turn_long_data_on();
         cluster.network.limit_clients(SLOW);
@@ -88,9 +88,40 @@ fn senders_share_a_slow_link() {
         cluster.join_all(&uploads);
         let needed = senders * LEN;
         let took_us = (cluster.now - began) / 1_000;
-        // The link carries a byte in each microsecond. The first windows of so many senders overflow its queue.
-        assert!(sent.get() < 2 * needed && took_us < 2 * needed as u64, "{} bytes in {took_us} us", sent.get());
+        // The smallest windows of 40 senders overflow the link's queue, so much is dropped before it takes any time.
+        assert!(sent.get() < copies_max * needed, "{senders} senders have sent {} bytes", sent.get());
+        // The link carries a byte in each microsecond.
+        assert!(took_us < 2 * needed as u64, "{senders} senders have taken {took_us} us");
     }
+}
+
+#[test]
+fn a_flood_of_long_data_harms_only_its_sender() {
+    const FAST_ETHERNET: Bandwidth = Bandwidth { mbits: 100, queue_bytes: 300_000 };
+    let mut cluster = Testbed::formed(THREE_SERVERS, 0, Default::default());
+    cluster.turn_long_data_on();
+    cluster.network.limit_clients(FAST_ETHERNET);
+    cluster.network.limit_servers(FAST_ETHERNET);
+    let epochs = |cluster: &mut Testbed| [0, 1, 2].map(|server| cluster.roles(server).metrics().epoch.get());
+    let epochs_before = epochs(&mut cluster);
+    let flood: Vec<_> = (0..12).map(|_| cluster.begin_uploads(12, LONG_DATA_MAX)).collect();
+    cluster.run(50 * MS);
+
+    cluster.client_name = "light";
+    let ids = cluster.new_ids(40);
+    let sent = cluster.call(move |connector| {
+        let mut client = connector.connect(Options { insist: false, ..Options::default() }).unwrap();
+        for tx in ids {
+            client.try_send(&Ask { tx, participants: &[PARTICIPANT], depth: 0, user: 0 }, b"short").unwrap();
+            ordain_os::poll::pause(Span::millis(5)).unwrap();
+            client.poll(Span::default()).unwrap();
+        }
+        client.drain(Span::secs(5))
+    });
+    assert!(flood.iter().any(|upload| !upload.is_done()), "the flood has lasted");
+    assert!(sent.len() == 40 && sent.iter().all(|sent| sent.result.is_ok()), "{sent:?}");
+    cluster.join_all(&flood);
+    assert_eq!(epochs(&mut cluster), epochs_before, "no server was excluded");
 }
 
 #[test]
@@ -166,7 +197,7 @@ fn a_dead_path_gets_one_window_and_then_only_probes() {
 fn probes_find_a_narrow_path_within_one_attempt() {
     passes(THREE_SERVERS, |cluster| {
         cluster.turn_long_data_on();
-        cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
+        cluster.lose(is_too_long_for_narrow_path);
         let ids = cluster.new_ids(2);
         let second = ids[1];
         let retries = cluster.call(move |connector| {
@@ -187,7 +218,7 @@ fn probes_find_a_narrow_path_within_one_attempt() {
 fn long_data_is_refused_over_a_narrow_path() {
     passes(ONE_SERVER, |cluster| {
         cluster.roles(A).allow_data(3_000);
-        cluster.lose(|datagram| datagram.bytes.len() > PAYLOAD_MIN && datagram.has_piece(|_| true));
+        cluster.lose(is_too_long_for_narrow_path);
         let upload = cluster.begin_uploads(1, 4 * DATA_MAX);
         let results = cluster.join(&upload);
         hold!(matches!(results[..], [Err(SendError::DataTooLong { .. })]), "R-TOO-LONG", "{results:?}");

@@ -12,10 +12,11 @@
 //! earlier check or search are ignored.
 //! **Limits**: [`PROBES_MAX`] probes per round trip and peer. A peer that answers none is tried [`TRIES_MAX`] times,
 //! then again after a backoff that doubles up to a second. An idle path that carries the configured size is not probed.
-//! **Not here**: the messages, and fragmentation (`transport`).
+//! **Not here**: the messages, and fragmentation (`protocol::transport`, `session::sans_io`).
 use ordain_types::{LocalTime, Span};
-use ordain_wire::path::Probe;
-use ordain_wire::{Few, PAYLOAD_MIN, body_max};
+
+use crate::path::Probe;
+use crate::{Few, PAYLOAD_MIN, body_max};
 
 /// The size that every path is assumed to carry: the 576 bytes that each IPv4 host must accept, minus the longest
 /// headers.
@@ -30,6 +31,8 @@ pub const RAISE_INTERVAL: Span = Span::secs(10);
 pub const MISSES_MAX: u32 = 5;
 /// How often a peer that answers no probe is tried in a row.
 pub const TRIES_MAX: u32 = 4;
+/// However many datagrams are lost, they cause at most one check in this time.
+const SUSPECT_INTERVAL: Span = Span::millis(200);
 /// The pause after the first lost probe; each further one doubles it.
 const PAUSE: Span = Span::millis(1);
 /// The initial and the maximum timeout for a reply, beyond the round trip.
@@ -48,7 +51,8 @@ pub struct Round {
 }
 
 impl Round {
-    pub(crate) fn probes(&self) -> impl Iterator<Item = Probe> {
+    /// The messages with which a server sends them.
+    pub fn probes(&self) -> impl Iterator<Item = Probe> {
         (0..).zip(self.sizes.as_slice()).map(|(index, size)| Probe {
             nonce: self.first.wrapping_add(index),
             padding: body_max(usize::from(*size)).saturating_sub(Probe::BODY_MIN),
@@ -163,8 +167,16 @@ impl PathMtu {
         }
     }
 
+    /// A datagram was lost. This serves a sender that does not call [`PathMtu::used`], and so checks only for a reason.
+    pub fn suspect(&mut self, now: LocalTime) {
+        if self.phase == Phase::Idle && now >= self.backoff_until {
+            self.backoff_until = now.plus(SUSPECT_INTERVAL);
+            self.due = now;
+        }
+    }
+
     /// Puts off the probes that are due, since the peer could not answer them.
-    pub(super) fn postpone(&mut self, now: LocalTime) {
+    pub fn postpone(&mut self, now: LocalTime) {
         if now >= self.due {
             self.due = now.plus(CHECK_INTERVAL);
         }
@@ -223,7 +235,7 @@ impl PathMtu {
     }
 
     /// Extends the timeout of the round that was just sent by the path's round trip.
-    pub(super) fn extend_timeout(&mut self, round_trip: Span) {
+    pub fn extend_timeout(&mut self, round_trip: Span) {
         self.due = self.due.plus(round_trip);
     }
 
