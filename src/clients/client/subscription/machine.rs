@@ -1,7 +1,7 @@
 //! The logic of a subscription, without socket or clock: credit, renewal, repair of losses, and failover.
 //!
 //! **Loss.** A short gap is filled by a READ while the pushed pages go on (`stream`). A long one restarts the
-//! subscription where the gap begins, and halves the window.
+//! subscription where the gap begins. Both count towards the size of the credit (`window`).
 //! **Failover.** The subscriber stays with its server until a probe has found a better one (`search`). So an outage of
 //! all servers moves nobody, and a subscriber is served again as soon as its server is.
 //! **A slow caller.** Credit is given only for what the socket's buffer and the stream can hold. The server drops a
@@ -41,6 +41,7 @@ use super::search::{Obstacle, Search};
 use super::sharing::Sharing;
 use super::standby::Standby;
 use super::stream::Stream;
+use super::window::Window;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;
@@ -48,9 +49,6 @@ const READ_ID: u32 = 0;
 const FAILURES_FOR_SHORTEST: u8 = 4;
 /// A caller that is this late may have missed a restart of all servers.
 const AWAY: Span = Span::millis(50);
-/// The least and the first window, in bytes of credit.
-const WINDOW_MIN: u64 = 16 << 10;
-const WINDOW_FIRST: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Config {
@@ -108,9 +106,7 @@ pub(super) struct Machine {
     standby: Option<Standby>,
     /// The number of the position that it was opened at.
     opened: ParticipantSeq,
-    /// Bytes that may be in flight or wait for the caller, and the most that the socket allows.
-    window: u64,
-    window_max: u64,
+    window: Window,
     payload_max: usize,
     /// The silence after which the server is asked whether it is alive.
     quiet_timeout: Span,
@@ -129,7 +125,6 @@ impl Machine {
         let [first, probed, ..] = seed.to_le_bytes();
         // Without an instance, `Down` starts a search among the servers, whose majority then names one.
         let health = if position.instance == Instance::NONE { Health::Down } else { Health::Unknown };
-        let window_max = WINDOW_MIN.max(buffer as u64);
         Self {
             instance: position.instance,
             reports: InstanceReports::new(servers.len()),
@@ -148,8 +143,7 @@ impl Machine {
             sharing: None,
             standby: None,
             opened: position.seq,
-            window: WINDOW_FIRST.min(window_max),
-            window_max,
+            window: Window::new(payload_max.max(PAYLOAD_MIN), buffer),
             payload_max: payload_max.max(PAYLOAD_MIN),
             quiet_timeout: RENEW_EVERY,
             silence: Span::default(),
@@ -182,8 +176,7 @@ impl Machine {
     }
 
     pub(super) fn limit_window(&mut self, bytes: u64) {
-        self.window_max = bytes.clamp(WINDOW_MIN, self.window_max);
-        self.window = self.window.min(self.window_max);
+        self.window.lower_limit(bytes);
     }
 
     pub(super) fn is_at_end(&self) -> bool {
@@ -390,8 +383,7 @@ impl Machine {
         if self.instance == Instance::NONE || (current.health == Health::Down && !current.must_ask) {
             return LocalTime::NEVER;
         }
-        // New credit is worth a datagram once it comes to half a window.
-        let has_new_credit = current.spent + self.credit() >= current.granted + self.window / 2;
+        let has_new_credit = current.spent + self.credit() >= current.granted + self.window.step();
         if current.must_ask || has_new_credit {
             return LocalTime::default();
         }
@@ -408,8 +400,8 @@ impl Machine {
         current.heard.plus(pause).min(current.asked.plus(RENEW_EVERY))
     }
 
-    const fn credit(&self) -> u64 {
-        self.window.saturating_sub(self.stream.held() as u64)
+    fn credit(&self) -> u64 {
+        self.window.size().saturating_sub(self.stream.held() as u64)
     }
 
     /// The next datagram to send. Call it until it returns `None`, after all that has arrived was handled.
@@ -531,7 +523,11 @@ impl Machine {
     fn subscribe(&mut self, now: LocalTime) -> Outgoing {
         let subscribe = self.subscription();
         let current = &mut self.current;
-        current.granted = current.granted.max(current.spent + u64::from(subscribe.credit));
+        let granted = current.spent + u64::from(subscribe.credit);
+        if granted > current.granted {
+            self.window.on_grant(now, current.granted);
+            current.granted = granted;
+        }
         current.must_ask = false;
         current.asked = now;
         current.tries = current.tries.saturating_add(1);
@@ -548,12 +544,14 @@ impl Machine {
     fn restart(&mut self) {
         self.id = self.id.wrapping_add(1).max(READ_ID + 1);
         self.current.granted = self.current.spent;
+        self.window.forget_grants();
     }
 
     fn move_to(&mut self, server: ServerId, now: LocalTime) {
         self.farewell = Some(self.cancellation());
         self.search.avoid(self.current.server, now);
         self.current = Attachment::to(server, Health::Unknown);
+        self.window.forget_path();
         self.forget_standby_position();
         self.stream.rewind();
         self.restart();
@@ -662,6 +660,7 @@ impl Machine {
             }
         }
         self.current = Attachment::to(server, Health::Unknown);
+        self.window.forget_path();
         self.forget_standby_position();
         self.search.end();
         self.restart();

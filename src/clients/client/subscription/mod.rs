@@ -33,6 +33,7 @@ mod standby;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub(crate) use ordain_session::shared::{batch, bookmark};
 

@@ -48,8 +48,9 @@ enum Queue {
     Long,
 }
 
+/// The congestion window of one path, in datagrams.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Controller {
+pub struct Controller {
     window: u64,
     /// Delay alone and light loss alone leave at least this window.
     usual: u64,
@@ -69,7 +70,9 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    pub(super) fn new(usual: u64) -> Self {
+    /// Delay alone and light loss alone do not shrink the window below `usual`.
+    #[must_use]
+    pub fn new(usual: u64) -> Self {
         Self {
             window: WINDOW_INITIAL,
             usual,
@@ -85,15 +88,20 @@ impl Controller {
         }
     }
 
-    pub(super) fn restart(&mut self) {
+    /// Forgets what is known of the path.
+    pub fn restart(&mut self) {
         *self = Self::new(self.usual);
     }
 
-    pub(super) const fn window(&self) -> u64 {
+    /// How many datagrams may be in flight.
+    #[must_use]
+    pub const fn window(&self) -> u64 {
         self.window
     }
 
-    pub(super) const fn is_in_slow_start(&self) -> bool {
+    /// Whether the window still doubles in each round trip.
+    #[must_use]
+    pub const fn is_in_slow_start(&self) -> bool {
         self.is_in_slow_start
     }
 
@@ -102,11 +110,13 @@ impl Controller {
         self.base.unwrap_or_default()
     }
 
-    pub(super) fn on_sent(&mut self, in_flight: u64) {
+    /// Records a datagram, with which so many are in flight.
+    pub fn on_sent(&mut self, in_flight: u64) {
         self.round.most_in_flight = self.round.most_in_flight.max(in_flight);
     }
 
-    pub(super) fn on_round_trip(&mut self, now: LocalTime, took: Span) {
+    /// Records a measured round trip.
+    pub fn on_round_trip(&mut self, now: LocalTime, took: Span) {
         if self.base.is_none_or(|base| took <= base) {
             self.base = Some(took);
             self.base_seen_at = now;
@@ -114,8 +124,8 @@ impl Controller {
         self.round.shortest_trip = Some(self.round.shortest_trip.map_or(took, |shortest| shortest.min(took)));
     }
 
-    /// `deviation` is that of the round trips.
-    pub(super) fn on_delivered(&mut self, now: LocalTime, sent: LocalTime, deviation: Span) {
+    /// Records the arrival of a datagram that was sent at `sent`. `deviation` is that of the round trips.
+    pub fn on_delivered(&mut self, now: LocalTime, sent: LocalTime, deviation: Span) {
         self.round.delivered += 1;
         if self.is_in_slow_start && self.is_window_used() {
             self.window += 1;
@@ -129,7 +139,8 @@ impl Controller {
         self.has_reordered = true;
     }
 
-    pub(super) fn on_lost(&mut self, sent: LocalTime) {
+    /// Records the loss of a datagram that was sent at this time.
+    pub fn on_lost(&mut self, sent: LocalTime) {
         if sent < self.reduced_at {
             return;
         }

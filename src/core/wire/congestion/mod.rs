@@ -5,7 +5,7 @@
 //! stands for, and which have arrived.
 //!
 //! - `round_trip` estimates the round trip and the timeout (RFC 6298).
-//! - `controller` sizes the window.
+//! - `controller` sizes the window. A subscription uses that alone, since its server numbers and pushes the pages.
 //!
 //! **Loss** (RFC 9002, section 6). A datagram is lost once a later one has arrived, and it has taken longer than the
 //! round trips and their jitter explain. If nothing arrives at all, a timeout allows one probe, so a stalled peer is
@@ -21,7 +21,8 @@ use alloc::collections::VecDeque;
 
 use ordain_types::{LocalTime, Span};
 
-use self::controller::{Controller, WINDOW_INITIAL};
+pub use self::controller::Controller;
+use self::controller::WINDOW_INITIAL;
 use self::round_trip::JITTER;
 pub use self::round_trip::RttEstimator;
 

@@ -61,7 +61,9 @@ impl RttEstimator {
         Span::new(self.smoothed + (4 * self.deviation().get()).max(self.smoothed / 4) + 1)
     }
 
-    pub(super) fn deviation(&self) -> Span {
+    /// How much the round trips vary.
+    #[must_use]
+    pub fn deviation(&self) -> Span {
         Span::new(self.deviation.max(self.lasting_deviation))
     }
 }

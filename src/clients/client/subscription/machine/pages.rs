@@ -5,7 +5,7 @@ use ordain_wire::OVERHEAD;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::data::read::{PAGE_CHARGE, Transactions};
 
-use super::{FAILURES_FOR_SHORTEST, Machine, READ_ID, WINDOW_MIN};
+use super::{FAILURES_FOR_SHORTEST, Machine, READ_ID};
 use crate::subscription::attachment::{Health, Lead};
 use crate::subscription::page_size::TO_SMALLEST;
 use crate::subscription::search::Obstacle;
@@ -112,6 +112,7 @@ impl Machine {
         if page.gone_below && self.may_skip {
             self.stream = Stream::after(self.stream.participant, page.from.number - 1);
         }
+        self.window.on_page(now, page.spent, cost, self.current.more);
         self.on_answer(now, page);
         self.push_page(now, page, cost);
         let repairs = self.current.restarts.max(self.stream.tries());
@@ -128,6 +129,7 @@ impl Machine {
         let follows_gap = page.from > self.stream.frontier();
         // The server's count of spent credit includes the pages that were lost before this one.
         let lost_bytes = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
+        self.window.on_lost(lost_bytes);
         // A short gap is filled by READs. For a long one, it is cheaper to have all pushed again.
         let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
         if is_long_gap {
@@ -139,9 +141,6 @@ impl Machine {
             self.resubscribe_after_loss(now);
             return;
         }
-        // The window grows by half in each round trip, until a fifth of the pages are lost.
-        let window = (self.window + cost / 2).saturating_sub(2 * lost_bytes);
-        self.window = window.clamp(WINDOW_MIN, self.window_max);
         self.on_taken(now, page, follows_gap);
     }
 
@@ -189,7 +188,6 @@ impl Machine {
 
     fn resubscribe_after_loss(&mut self, now: LocalTime) {
         self.restart();
-        self.window = (self.window / 2).max(WINDOW_MIN);
         self.current.size.missed(self.payload_max, now);
         self.current.must_ask = true;
         self.current.restarts = self.current.restarts.saturating_add(1);
