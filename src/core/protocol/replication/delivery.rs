@@ -470,9 +470,10 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> u32 {
         let instance = self.instance();
-        let Some((key, count, waiting)) = self.in_flight.pop_run(most) else {
+        let Some((waiting, count)) = self.in_flight.pop_run(most) else {
             panic!("own entry of request {request} is missing from the in-flight table");
         };
+        let key = waiting.key;
         assert_eq!(key.request.get(), request, "own entries and requests in flight are out of step");
         self.flow.complete_many(waiting.share, count);
         // A control entry has no client and no verdict.

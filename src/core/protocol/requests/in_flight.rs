@@ -374,19 +374,14 @@ impl<W: Copy> InFlight<W> {
 
     /// Removes the oldest.
     pub fn pop(&mut self) -> Option<Waiting<W>> {
-        if self.is_empty() {
-            return None;
-        }
-        let waiting = *self.split_run(0)?;
-        self.pop_run(1)?;
-        Some(waiting)
+        self.pop_run(1).map(|(waiting, _)| waiting)
     }
 
-    /// Removes the oldest, and more of its run, up to `most` in all. Returns its key, their number and their row.
+    /// Removes the oldest, and more of its run, up to `most` in all. Returns the oldest, and their number.
     #[inline(always)]
-    pub(crate) fn pop_run(&mut self, most: u32) -> Option<(RequestKey, u32, &Waiting<W>)> {
-        // A run shares one row, which lies with its last request. So the oldest's key is counted back from the row's.
-        let followers = self.slots[self.head].followers;
+    pub(crate) fn pop_run(&mut self, most: u32) -> Option<(Waiting<W>, u32)> {
+        // A run shares one row, which lies with its last request, and so has that one's key, id and body.
+        let Slot { tx, body, followers, .. } = self.slots[self.head];
         let slot = self.after_head(followers as usize);
         let count = most.min(followers + 1);
         self.len = self.len.checked_sub(count as usize)?;
@@ -396,7 +391,7 @@ impl<W: Copy> InFlight<W> {
         self.head = if self.len == 0 { 0 } else { self.after_head(count as usize) };
         self.oldest_ticket = self.oldest_ticket.wrapping_add(count);
         let Row { waiting, .. } = self.rows[slot].as_ref()?;
-        Some((waiting.key.back(followers), count, waiting))
+        Some((Waiting { key: waiting.key.back(followers), tx, body, ..*waiting }, count))
     }
 }
 
@@ -464,8 +459,9 @@ mod tests {
                 *waiter = !step;
             }
             for _ in 0..random.usize(0..5) {
-                let Some((first, count, row)) = table.pop_run(random.u32(1..9)) else { break };
-                let popped = (first.request.get()..).take(count as usize).map(|n| (n, row.waiter.unwrap()));
+                let Some((first, count)) = table.pop_run(random.u32(1..9)) else { break };
+                assert_eq!(first.tx, tx(first.key.request.get()));
+                let popped = (first.key.request.get()..).take(count as usize).map(|n| (n, first.waiter.unwrap()));
                 assert!(plain.drain(..count as usize).eq(popped));
             }
             for n in next.saturating_sub(30)..next + 2 {

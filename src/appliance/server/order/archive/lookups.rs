@@ -159,6 +159,11 @@ impl Out {
         if lookup.instance != replica.instance() {
             return self.refuse_lookup(lookup, Refusal::WrongInstance, 0);
         }
+        let principal = lookup.waiter.reply.principal;
+        if [Right::Write, Right::Read].iter().all(|right| !self.guard.rights.to(*right).names_any(principal)) {
+            // Even the verdict that an id is taken would tell something about other senders.
+            return self.refuse_lookup(lookup, Refusal::WindowExceeded, Refused::UNKNOWN);
+        }
         let landmark = lookup.find.landmark;
         if landmark.cut().is_none() {
             let fit = replica.ledger().fit(landmark);

@@ -6,7 +6,7 @@
 //!
 //! **In a sender's order**, the retries behind the refused one are looked up with it. After a long outage they are
 //! likely to be as late, and each would otherwise take a round of its own.
-//! **Invariant**: a request gets a later token only from an ABSENT, and never if the ledger has recognized its id
+//! **Invariant**: a request gets a later token only from an ABSENT, and never if it was told that its id is in use
 //! (R-LATE-REPEAT).
 //! **Limits**: [`ASKED_MAX`] lookups are under way at once. FINDs go in the smallest datagrams, which every path carries.
 

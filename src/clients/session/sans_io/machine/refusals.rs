@@ -217,6 +217,11 @@ impl Machine {
             // It is sent again, and refused again, once it is the oldest.
             return self.hold_from(slot);
         }
+        let has_expired_in_flight = refused.detail == Refused::TOKEN_TOO_OLD && !self.auth.answers_lookups(server);
+        if has_expired_in_flight && !self.order.is_on && self.pool.get(slot).moves < MOVES_MAX {
+            // A server of 0.1.5 searches its archive when the request comes under a new number.
+            return self.retry_with_new_number(slot);
+        }
         self.look_up(now, server, slot, refused);
         // The previous release's refusal needs no lookup.
         self.end_unknown(now, sink);

@@ -1,5 +1,5 @@
 //! R-LATE: whatever happens between a late retry's refusal, its lookup and its next attempt, it gets one place.
-use ordain_client::{Ask, Options, RetryToken};
+use ordain_client::{Ask, Options, OrderError, RetryToken, SendError};
 use ordain_types::{Fix, Span, TxId};
 use ordain_wire::client::ToClient;
 
@@ -176,4 +176,43 @@ fn a_sender_in_order_looks_its_outbox_up_in_one_batch_and_keeps_its_order() {
         hold!(entries <= 5 * HALF as u64, "R-LATE", "the outbox takes {entries} entries");
         Ok(())
     });
+}
+
+/// Sends these transactions at once, so that they travel as a run. Returns their results in the same order.
+fn send_as_run(cluster: &mut Testbed, run: Vec<(TxId, &'static [u8])>) -> Vec<Result<u64, SendError>> {
+    cluster.call(move |connector| {
+        let mut client = connector.connect(Options::default()).unwrap();
+        for (user, (tx, data)) in (0..).zip(run) {
+            client.try_send(&Ask { tx, participants: &[PARTICIPANT], depth: 0, user }, data).unwrap();
+        }
+        let mut sent = client.drain(Span::secs(20));
+        sent.sort_by_key(|sent| sent.user);
+        sent.into_iter().map(|sent| sent.result.map(|place| place.order.get())).collect()
+    })
+}
+
+/// The requests of a run share a row in the server, but a refusal depends on each one's own id and data.
+#[test]
+fn each_refused_request_of_a_run_is_judged_by_its_own_id_and_data() {
+    // Another principal repeats them from the ledger's records, or the sender does when only their ids are left.
+    let script = |cluster: &mut Testbed, repeater: &'static str, others: usize| {
+        let ids: Vec<_> = (0..5).map(|_| cluster.new_tx()).collect();
+        let places: Vec<_> = ids.iter().map(|tx| cluster.attempt(*tx, b"same", None).result.unwrap()).collect();
+        cluster.send(others);
+        cluster.client_name = repeater;
+        let data: [&[u8]; 5] = [b"same", b"else", b"same", b"else", b"same"];
+        let told = send_as_run(cluster, ids.into_iter().zip(data).collect());
+        for ((told, place), data) in told.iter().zip(places).zip(data) {
+            let is_right = match told {
+                Ok(order) => data == b"same" && *order == place,
+                Err(error) => data != b"same" && matches!(error, SendError::Order(OrderError::TxDiffers)),
+            };
+            assert!(is_right, "the repeat of {place} by {repeater} is told {told:?}");
+        }
+    };
+    let formed = || Testbed::formed(Setup::of(&[AMPLE; 3]), 0, Default::default());
+    script(&mut formed(), "other", 1);
+    let mut cluster = formed();
+    let sender = cluster.client_name;
+    script(&mut cluster, sender, 20);
 }
