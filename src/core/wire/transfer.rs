@@ -198,6 +198,12 @@ impl Transfer {
         }
     }
 
+    /// How many parts of one position the caller may request together: that position's share of the window.
+    #[must_use]
+    pub fn parts_at_once(&self) -> usize {
+        usize::try_from(self.window.size() / self.window.in_flight().max(1)).unwrap_or(1)
+    }
+
     /// The first positions not yet requested, and their index among the segments.
     fn next_gap(&self) -> Option<(usize, Range<u64>)> {
         let index = self.segments.partition_point(|segment| segment.range.start < self.covered);

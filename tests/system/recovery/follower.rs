@@ -321,3 +321,23 @@ fn a_directory_is_restored_after_a_power_cut_and_with_a_full_disk() {
         start().wait_acked(&site.cluster, 51);
     });
 }
+
+#[test]
+fn a_planned_move_needs_a_running_follower_and_loses_nothing() {
+    const MOVE: &str = "ordain stop --all --config ordain.toml --standby standby";
+    let mut site = Site::start(3, &[JOURNAL, BACKLOG]);
+    site.send(1..=5);
+    let mut follower = ready(&site.cluster, "--quota 1MiB");
+    follower.wait_acked(&site.cluster, 5);
+    follower.stop();
+    site.expect(MOVE, 69, "follower is not running");
+    site.send(6..=10);
+
+    let mut follower = Follower::start(&site.cluster, "--quota 1MiB --timeout 60s");
+    follower.wait_acked(&site.cluster, 10);
+    site.expect(MOVE, 0, "the standby has everything, up to order number 10");
+    drop(follower);
+    site.cluster.kill_all();
+    site.expect("for n in 1 2 3; do test -e state-$n/moved && mv state-$n old-$n || exit 1; done", 0, "");
+    site.expect("ordain restore standby --lossless --yes $ID --out successor", 0, "after number 10; nothing is lost");
+}

@@ -425,10 +425,11 @@ impl Reader {
 
     /// Sends each QUERY, or the READ that stands for it, in one datagram.
     fn ask_for(&mut self, queries: &[Query]) -> Result<(), QueryError> {
-        let Some(with_data) = &self.with_data else {
+        let server = self.server();
+        let Some(with_data) = &mut self.with_data else {
             return self.send(|body| queries.iter().try_for_each(|query| query.put(body)));
         };
-        Ok(self.link.send_reads(self.server(), self.instance, PAGE_SIZES[self.page_size], |body| {
+        Ok(self.link.send_reads(server, self.instance, PAGE_SIZES[self.page_size], |body| {
             queries.iter().try_for_each(|query| with_data.read(*query).put(body))
         })?)
     }
@@ -517,12 +518,15 @@ impl Reader {
                 // This is a late reply to an earlier call, which asked for no data.
                 ToClient::Records(_) if self.with_data.is_some() => {}
                 ToClient::Transactions(page) if page.id == self.id => {
-                    match self.with_data.as_mut().map_or(Step::Ignore, |with_data| with_data.on_page(&page)) {
+                    let batch_max = self.range_read.transfer.parts_at_once();
+                    match self.with_data.as_mut().map_or(Step::Ignore, |data| data.on_page(&page, batch_max)) {
                         Step::Ignore => {}
-                        Step::Continue(read) => {
+                        Step::Continue(reads) => {
                             let reply_max = PAGE_SIZES[self.page_size];
                             self.range_read.transfer.part_arrived(clock::monotonic(), page.from.number);
-                            self.link.send_reads(server, self.instance, reply_max, |body| read.put(body))?;
+                            for read in reads {
+                                self.link.send_reads(server, self.instance, reply_max, |body| read.put(body))?;
+                            }
                             heard = Received::Piece;
                         }
                         Step::Records(records) => {

@@ -3,13 +3,15 @@
 //! **How.** It is [`Reader::page`](crate::Reader::page) with READ in place of QUERY. Each page of transactions is
 //! turned into a page of records, so that selective repeat and failover work on it as on any other, and the data is set
 //! aside until the end.
+//! **A long transaction** comes in batches of pieces, each of which counts as one query of the range read. Its last
+//! piece is asked for alone, since that page also says where the read goes on.
 
 use std::collections::BTreeMap;
 
 use ordain_types::{OrderNo, Principal};
 use ordain_wire::data::read::{Read, Transactions};
 use ordain_wire::records::{Lookup, Page, Query, RECORDS_HEAD_LEN, RecordsWriter};
-use ordain_wire::transaction::{LONG_TRANSACTION_MAX, order_of};
+use ordain_wire::transaction::{LONG_TRANSACTION_MAX, len_of, order_of};
 
 use crate::subscription::batch::split;
 
@@ -19,6 +21,30 @@ struct Begun {
     bytes: Vec<u8>,
     /// Its first page said that the transactions before it are gone.
     gone_below: bool,
+    /// The pieces that have overtaken an earlier one, by their offsets.
+    early: BTreeMap<usize, Vec<u8>>,
+    /// The offset of the last piece that was asked for.
+    last_asked: usize,
+}
+
+impl Begun {
+    /// Appends the early pieces whose turn has come.
+    fn absorb_early(&mut self) {
+        while let Some(entry) = self.early.first_entry().filter(|entry| *entry.key() <= self.bytes.len()) {
+            let (offset, piece) = entry.remove_entry();
+            self.bytes.extend_from_slice(piece.get(self.bytes.len() - offset..).unwrap_or_default());
+        }
+    }
+
+    /// The offsets of up to `most` missing pieces of this length. The first is where the bytes end.
+    fn next_batch(&mut self, piece_len: usize, most: usize) -> Vec<usize> {
+        let total = self.bytes.first_chunk().map_or(0, len_of);
+        let further = (self.bytes.len()..total.saturating_sub(piece_len)).step_by(piece_len.max(1)).skip(1);
+        let missing = further.filter(|offset| !self.early.contains_key(offset));
+        let batch: Vec<_> = std::iter::once(self.bytes.len()).chain(missing).take(most.max(1)).collect();
+        self.last_asked = batch[batch.len() - 1];
+        batch
+    }
 }
 
 /// The state of one call of [`Reader::read`](crate::Reader::read).
@@ -35,8 +61,8 @@ pub(super) struct WithData {
 /// What a page of transactions leads to.
 pub(super) enum Step {
     Ignore,
-    /// It holds only a part of one transaction: ask for the rest.
-    Continue(Read),
+    /// It holds only a part of one transaction: ask for these further parts.
+    Continue(Vec<Read>),
     /// The payload of the equivalent RECORDS.
     Records(Vec<u8>),
 }
@@ -47,13 +73,17 @@ impl WithData {
     }
 
     /// The READ that asks for the same as `query`, without the bytes that have come.
-    pub(super) fn read(&self, query: Query) -> Read {
+    pub(super) fn read(&mut self, query: Query) -> Read {
         let number = match query.lookup {
             Lookup::Tx(_) => 0,
             Lookup::Participant(_, seq) => seq.get(),
             Lookup::Order(order) => order.get(),
         };
-        let received = self.begun.get(&number).map_or(0, |begun| begun.bytes.len());
+        let received = self.begun.get_mut(&number).map_or(0, |begun| {
+            // The rest of its batch counts as lost.
+            begun.last_asked = begun.bytes.len();
+            begun.last_asked
+        });
         Read::new(query, u16::try_from(received).unwrap_or(0))
     }
 
@@ -67,41 +97,50 @@ impl WithData {
         order.is_some_and(|order| order.get() != page.end)
     }
 
-    /// Turns a page of transactions into one of records, and keeps their data. Asks for the rest of a long transaction.
-    pub(super) fn on_page(&mut self, page: &Transactions<'_>) -> Step {
+    /// Turns a page of transactions into one of records, and keeps their data. Asks for the rest of a long transaction,
+    /// with up to `batch_max` READs.
+    pub(super) fn on_page(&mut self, page: &Transactions<'_>, batch_max: usize) -> Step {
         let number = page.from.number;
         let offset = usize::from(page.from.offset);
         if offset > 0 && self.is_of_other_transaction(page) {
             // In a lookup by id, a new transaction may have reused the id between two pieces. The read then starts
             // over. Such a lookup has no position, so it is repeated as it is.
             self.begun.remove(&number);
-            return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup }));
+            return Step::Continue(vec![self.read(Query { id: page.id, limit: 1, lookup: self.lookup })]);
         }
-        let Begun { mut bytes, gone_below } = if offset == 0 {
-            Begun { bytes: Vec::new(), gone_below: page.gone_below }
-        } else if let Some(begun) = self.begun.get_mut(&number)
-            && begun.bytes.len() == offset
-            && offset < LONG_TRANSACTION_MAX
-        {
-            std::mem::take(begun)
-        } else {
-            // The page does not continue the bytes that are held, so it is late or follows a loss.
-            return Step::Ignore;
-        };
-        bytes.extend_from_slice(page.bytes);
         let is_unfinished = page.next.number == number && page.next.offset > 0;
+        if offset == 0 && !is_unfinished {
+            self.begun.remove(&number);
+            return self.convert_to_records(page, page.bytes, page.gone_below);
+        }
+        let begun = if offset == 0 { Some(self.begun.entry(number).or_default()) } else { self.begun.get_mut(&number) };
+        let Some(begun) = begun.filter(|_| offset < LONG_TRANSACTION_MAX) else { return Step::Ignore };
+        if offset == 0 {
+            begun.gone_below = page.gone_below;
+        }
+        if offset == begun.bytes.len() {
+            begun.bytes.extend_from_slice(page.bytes);
+        } else if is_unfinished && (begun.bytes.len()..=begun.last_asked).contains(&offset) {
+            begun.early.insert(offset, page.bytes.to_vec());
+            return Step::Ignore;
+        } else if offset > 0 {
+            return Step::Ignore;
+        }
         if is_unfinished {
             // The reply to a repeated query begins again, and must not undo what has come since.
-            let begun = self.begun.entry(number).or_default();
-            if bytes.len() > begun.bytes.len() {
-                begun.bytes = bytes;
-                self.pieces += 1;
+            self.pieces += u64::from(offset + page.bytes.len() == begun.bytes.len());
+            begun.absorb_early();
+            if begun.bytes.len() <= begun.last_asked && begun.early.is_empty() {
+                // The rest of the batch is on its way.
+                return Step::Ignore;
             }
-            begun.gone_below = gone_below;
-            // `read` asks for the bytes after those that are held now.
-            return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup.at(number) }));
+            // An id may be used again between two pieces, and each of them must be checked for that.
+            let batch_max = if matches!(self.lookup, Lookup::Tx(_)) { 1 } else { batch_max };
+            let query = Query { id: page.id, limit: 1, lookup: self.lookup.at(number) };
+            let read = |offset: usize| Read::new(query, u16::try_from(offset).unwrap_or(0));
+            return Step::Continue(begun.next_batch(page.bytes.len(), batch_max).into_iter().map(read).collect());
         }
-        self.begun.remove(&number);
+        let Begun { bytes, gone_below, .. } = self.begun.remove(&number).expect("it was just extended");
         self.convert_to_records(page, &bytes, gone_below)
     }
 
@@ -152,15 +191,15 @@ mod tests {
         let (first, second) = whole.split_at(CUT.into());
         let (bytes, next) = if offset == 0 { (first, Cursor::new(0, CUT)) } else { (second, Cursor::new(0, 0)) };
         let from = Cursor::new(0, offset);
-        reader.on_page(&updated!(Transactions::default(), from, next, end = order.into(), bytes))
+        reader.on_page(&updated!(Transactions::default(), from, next, end = order.into(), bytes), 1)
     }
 
     #[test]
     fn the_parts_of_two_transactions_with_one_id_are_not_joined() {
         let mut reader = WithData::new(Lookup::Tx(TxId::default()));
-        assert!(matches!(receive(&mut reader, 5, 0), Step::Continue(read) if read.offset == CUT));
-        assert!(matches!(receive(&mut reader, 9, CUT), Step::Continue(read) if read.offset == 0));
-        assert!(matches!(receive(&mut reader, 9, 0), Step::Continue(read) if read.offset == CUT));
+        assert!(matches!(receive(&mut reader, 5, 0), Step::Continue(read) if read[0].offset == CUT));
+        assert!(matches!(receive(&mut reader, 9, CUT), Step::Continue(read) if read[0].offset == 0));
+        assert!(matches!(receive(&mut reader, 9, 0), Step::Continue(read) if read[0].offset == CUT));
         assert!(matches!(receive(&mut reader, 9, CUT), Step::Records(_)));
         assert_eq!(Vec::from_iter(reader.data), [(OrderNo::new(9), (Principal::new(1), vec![9; 200]))]);
     }

@@ -218,6 +218,8 @@ impl Controller {
 
     fn judge_queue(&mut self, now: LocalTime, shortest: Span, deviation: Span) -> Queue {
         if now.since(self.base_seen_at) >= BASE_TTL {
+            // A much longer route holds much more, which a window that has shrunk for a queue would take long to fill.
+            self.is_in_slow_start |= shortest.get() > 4 * self.base().get() + LONG_QUEUE.get();
             self.base = Some(shortest);
         }
         let base = self.base().get();

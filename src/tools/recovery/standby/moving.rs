@@ -39,6 +39,10 @@ pub enum MoveError {
     NoCursor(String),
     #[error("the standby has not caught up in time; check that its follower runs, and read its log")]
     Behind,
+    #[error("the standby's follower is not running; start it, and repeat this command")]
+    NoFollower,
+    #[error("the move was called off, and the cluster is ordering again; repeat this command to move after all")]
+    CalledOff,
     #[error("a move needs this release on all servers; upgrade them first. The cluster keeps ordering")]
     TooOld,
     #[error(transparent)]
@@ -95,6 +99,10 @@ impl<'a> Move<'a> {
     fn has_everything(&mut self) -> Result<bool, MoveError> {
         let state = self.standby_cursor()?;
         self.load_newest_backup()?;
+        if self.registry.cursor(CursorId::MOVING)?.is_none() {
+            // A backup from before that would pass for the last state until the next transaction is ordered.
+            return Err(MoveError::CalledOff);
+        }
         let Some(newest) = &self.newest else { return Ok(false) };
         if newest.has_cursor_of_move && !newest.is_last_state {
             // The cursor would end the order as soon as the last server is upgraded.

@@ -2,6 +2,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
+use ordain_types::OrderNo;
+
 use super::*;
 use crate::net::{Bandwidth, OUTSIDE};
 
@@ -142,6 +144,29 @@ fn a_sender_fills_a_long_and_lossy_link() {
         hold!(took_us < 2 * needed as u64, "R-CONGESTION", "it took {took_us} us");
         Ok(())
     });
+}
+
+/// One piece at a time would take 45 round trips.
+#[test]
+fn a_long_transaction_is_read_in_batches_of_pieces() {
+    const DISTANCE: u64 = 20 * MS;
+    for (loss_ppm, round_trips_max) in [(0, 15), (50_000, 40)] {
+        let mut cluster = Testbed::formed(ONE_SERVER, 0, Default::default());
+        cluster.turn_long_data_on();
+        let tx = cluster.new_tx();
+        let place = cluster.call(move |connector| send_together(&mut connect(connector), &[tx], LONG_DATA_MAX));
+        let lookup = Lookup::Order(OrderNo::new(*place[0].as_ref().unwrap()));
+        cluster.network.lengthen(A, OUTSIDE, DISTANCE);
+        cluster.network.leak(A, OUTSIDE, loss_ppm, u64::MAX);
+        let began = cluster.now;
+        let data: Vec<u8> = cluster.call(move |connector| {
+            let (batch, _) = connector.reader(Span::secs(20)).unwrap().read(lookup, 1).unwrap();
+            batch.iter().flat_map(|transaction| transaction.data).copied().collect()
+        });
+        assert!(data == data_of(tx, LONG_DATA_MAX));
+        let round_trips = (cluster.now - began) / DISTANCE;
+        assert!(round_trips <= round_trips_max, "{round_trips} round trips with {loss_ppm} ppm of loss");
+    }
 }
 
 #[test]
