@@ -125,7 +125,14 @@ pub(crate) fn record<'a>(name: &Name, offset: u32, bytes: &'a [u8]) -> Option<So
 }
 
 pub(crate) fn hash_of(salt: u32, tx: TxId) -> u32 {
-    salted(xxh3_64(&tx.bytes()), salt.into())
+    hasher_of(tx)(salt)
+}
+
+/// Gives an id's hash in each of many files, by the file's salt.
+#[inline]
+pub(crate) fn hasher_of(tx: TxId) -> impl Fn(u32) -> u32 {
+    let hash = xxh3_64(&tx.bytes());
+    move |salt| salted(hash, salt.into())
 }
 
 pub(crate) fn word(bytes: &[u8], at: usize) -> u32 {

@@ -57,5 +57,5 @@ pub use loose::Loose;
 pub use memory::Memory;
 pub use name::{Kind, Name};
 pub use recorder::{End, Extent, Lane, Recorder};
-pub use store::Limits;
+pub use store::{FILTERS_BYTES, Limits};
 pub use worker::{Link, Worker, link};

@@ -30,6 +30,8 @@ struct Disk {
     unreadable: Option<(Name, Range<u64>, i32)>,
     /// The host's clock.
     now: Timestamp,
+    #[cfg(test)]
+    reads: std::cell::Cell<u64>,
 }
 
 /// Its clones are the same disk.
@@ -49,6 +51,12 @@ impl Memory {
             file.synced = Some(file.bytes.len());
             has_synced_name || random.bool()
         });
+    }
+
+    /// How often any file was read.
+    #[cfg(test)]
+    pub(crate) fn reads(&self) -> u64 {
+        self.0.borrow().reads.get()
     }
 
     pub fn wipe(&self) {
@@ -144,6 +152,8 @@ impl Files for Memory {
 
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let disk = self.0.borrow();
+        #[cfg(test)]
+        disk.reads.update(|reads| reads + 1);
         if let Some((file, bad, errno)) = &disk.unreadable
             && file == name
             && offset < bad.end

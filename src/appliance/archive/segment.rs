@@ -272,6 +272,23 @@ impl<'a, F: Files> Segment<'a, F> {
         Ok(all.into_iter().rev().take(most).collect())
     }
 
+    /// How many ids and participants the index of a closed file has.
+    pub(crate) const fn key_count(&self) -> usize {
+        (self.layout.count + self.layout.participants) as usize
+    }
+
+    /// Passes on the hash of each id in a closed file.
+    pub(crate) fn each_id_hash(&mut self, mut each: impl FnMut(u32)) -> Result<(), Fault> {
+        (0..self.layout.count).try_for_each(|entry| self.word(self.layout.ids_at() + 2 * entry).map(&mut each))
+    }
+
+    /// Passes on each participant of a closed file.
+    pub(crate) fn each_participant(&mut self, mut each: impl FnMut(NodeId)) -> Result<(), Fault> {
+        let runs_at = self.layout.runs_at();
+        (0..self.layout.participants)
+            .try_for_each(|row| self.word(runs_at + RUN_WORDS * row).map(NodeId::new).map(&mut each))
+    }
+
     /// The offsets of the transactions that may have this id, rising.
     pub(crate) fn candidates(&mut self, tx: TxId) -> Result<Vec<u32>, Fault> {
         let hash = format::hash_of(self.name.salt, tx);

@@ -6,6 +6,7 @@ use std::ops::{Deref, RangeInclusive};
 
 use ordain_types::{NodeId, Timestamp};
 
+use super::filters::Filter;
 use crate::holdings::Extent;
 use crate::name::Name;
 use crate::numbers::Numbers;
@@ -29,13 +30,14 @@ pub(super) struct FileInUse {
     /// 0 if it is borrowed, since the spare counts.
     pub(super) size: u64,
     pub(super) index: Index,
+    pub(super) filter: Filter,
     /// What it has of the participant whose sequence was checked last.
     pub(super) known_run: Option<(NodeId, Option<Run>)>,
 }
 
 impl FileInUse {
     pub(super) const fn new(name: Name, extent: Extent, size: u64, index: Index) -> Self {
-        Self { name, extent, size, index, known_run: None }
+        Self { name, extent, size, index, filter: Filter::Due, known_run: None }
     }
 
     pub(super) const fn closed(name: Name, size: u64, first_ts: Timestamp) -> Self {
@@ -57,6 +59,8 @@ pub(super) struct FilesInUse {
     files: Vec<FileInUse>,
     numbers: Numbers,
     bytes: u64,
+    /// A file has come into use since all filters were last made.
+    pub(super) has_filters_due: bool,
 }
 
 impl Deref for FilesInUse {
@@ -97,6 +101,7 @@ impl FilesInUse {
         assert!(!self.has_any(&file.numbers()), "{} overlaps a file in use", file.name);
         self.numbers.insert(file.numbers());
         self.bytes += file.size;
+        self.has_filters_due |= file.is_closed();
         self.files.insert(self.seek(file.extent.first), file);
     }
 
@@ -109,6 +114,10 @@ impl FilesInUse {
         self.numbers = self.numbers.without(&file.numbers().into());
         self.bytes -= file.size;
         Some(file)
+    }
+
+    pub(super) fn filter_mut(&mut self, index: usize) -> &mut Filter {
+        &mut self.files[index].filter
     }
 
     pub(super) fn note_run(&mut self, index: usize, participant: NodeId, run: Option<Run>) {

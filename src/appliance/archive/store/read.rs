@@ -3,7 +3,7 @@
 //! **A participant's sequence.** Each file's index has the participant's offsets, so only its own transactions are
 //! read. The right file is found by walking back from the newest, because a sequence that has begun again has its
 //! numbers twice. Hints let a reader that goes on skip that walk.
-//! **Limits**: a slice of a read looks into [`SLICE_FILES`] files.
+//! **Limits**: a slice of a read opens [`SLICE_FILES`] files. Those that their filters rule out do not count.
 //!
 //! **Terms.** A *walk* is one read's way through the files, and counts in order numbers. `asked`, `found.from` and
 //! `found.next` count in the sequence that is read: a participant's, or the whole order. A *run* is a participant's
@@ -17,9 +17,12 @@ use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};
 
 use super::faults::NOTE_EVERY;
+use super::filters::Key;
 use super::hints::Hint;
+use super::in_use::FileInUse;
 use super::state::{Store, Trouble};
 use crate::files::Files;
+use crate::format;
 use crate::holdings::{Presence, Survey};
 use crate::jobs::{Ask, Asker, Chunk, Found};
 use crate::numbers::Numbers;
@@ -57,6 +60,8 @@ pub(crate) struct Walk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Next,
+    /// Like `Next`, but no file was opened.
+    Passed,
     Done,
     /// The file has the numbers, but they may be of an earlier sequence.
     Undecided,
@@ -161,6 +166,7 @@ impl<F: Files> Store<F> {
             *files_left -= 1;
             match self.attempt(|store| store.step(chunk, &mut walk)) {
                 Some(Step::Next) => {}
+                Some(Step::Passed) => *files_left += 1,
                 Some(Step::Done) => {
                     self.conclude(chunk, &walk);
                     return None;
@@ -293,6 +299,9 @@ impl<F: Files> Store<F> {
             return Ok(walk.turn_forward());
         }
         walk.move_past(file);
+        if self.history.in_use[file.index].filter.excludes(Key::of_participant(participant)) {
+            return Ok(Step::Passed);
+        }
         let Some(run) = self.look_into(file.index, |segment, _| segment.run(participant))? else {
             return Ok(Step::Next);
         };
@@ -321,6 +330,9 @@ impl<F: Files> Store<F> {
         walk: &mut Walk,
     ) -> Result<Step, Trouble> {
         walk.move_past(file);
+        if self.history.in_use[file.index].filter.excludes(Key::of_participant(participant)) {
+            return Ok(Step::Passed);
+        }
         let Some(run) = self.look_into(file.index, |segment, _| segment.run(participant))? else {
             return Ok(Step::Next);
         };
@@ -368,6 +380,10 @@ impl<F: Files> Store<F> {
             // The id's first place may be in the hole, and a match in this file only a second use of it.
             return Ok(Step::Done);
         }
+        if let Some(position) = self.past_files_without(tx, file, walk) {
+            walk.position = position;
+            return Ok(Step::Passed);
+        }
         walk.move_past(file);
         let searched = walk.skipped_after + 1..=file.last;
         self.look_into(file.index, |segment, buffer| {
@@ -383,6 +399,26 @@ impl<F: Files> Store<F> {
             })
         })?;
         Ok(if chunk.bytes.is_empty() { Step::Next } else { Step::Done })
+    }
+
+    /// The walk's position after the files from `file` on whose filters rule an id out, up to the first hole. `None` if
+    /// `file` itself must be opened.
+    fn past_files_without(&self, tx: TxId, file: &FileSpan, walk: &Walk) -> Option<u64> {
+        let in_use = &self.history.in_use;
+        let hash_in = format::hasher_of(tx);
+        let held = in_use.numbers().range_of(file.first).expect("a file in use has its numbers");
+        let lacks_id = |other: &&FileInUse| {
+            let first = other.extent.first;
+            let is_reached = held.contains(&first) && walk.readable.contains(&first);
+            is_reached && other.filter.excludes(Key::of_id(hash_in(other.name.salt)))
+        };
+        Some(match walk.direction {
+            Direction::Forward => {
+                let last = in_use[file.index..].iter().take_while(lacks_id).last()?;
+                last.extent.last.min(*walk.readable.end()) + 1
+            }
+            Direction::Back => in_use[..=file.index].iter().rev().take_while(lacks_id).last()?.extent.first - 1,
+        })
     }
 
     /// If a search for an id has found nothing here, it gets the match that a peer has sent for the number where it

@@ -5,6 +5,7 @@ use std::io;
 
 use ordain_types::{LocalTime, NodeId, Span, Timestamp};
 
+use super::filters::FILTERS_BYTES;
 use super::hints::Hints;
 use super::in_use::{FilesInUse, Index};
 use super::inquiries::Inquiries;
@@ -214,6 +215,8 @@ pub(crate) struct Store<F> {
     pub(super) files: F,
     pub(super) limits: Limits,
     pub(crate) silence_timeout: Span,
+    /// The most memory of all filters.
+    pub(crate) filters_bytes: usize,
     pub(super) random: fastrand::Rng,
     pub(super) view: View,
     pub(super) history: History,
@@ -254,6 +257,7 @@ impl<F: Files> Store<F> {
             files,
             limits,
             silence_timeout: SILENCE_TIMEOUT,
+            filters_bytes: FILTERS_BYTES,
             view: View::default(),
             history: History::default(),
             feed_id: 0,

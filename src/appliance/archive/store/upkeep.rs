@@ -48,6 +48,7 @@ impl<F: Files> Store<F> {
         // A ledger that retains no transaction sends no batch, so the feed's position is advanced here.
         self.pass_empty_ledger();
         self.attempt(Self::poll_fetch);
+        self.update_filters();
         self.status()
     }
 

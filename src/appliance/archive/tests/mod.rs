@@ -1,5 +1,6 @@
 //! One archive on a disk in memory, with a made-up ledger and peer. The simulator tries several together.
 mod bad_files;
+mod filters;
 mod format_1;
 mod keeping;
 mod long_data;
