@@ -1,6 +1,5 @@
 """Runs the queries of a fresh read on the program's connection. The native library decides what they mean."""
 
-import asyncio
 import contextlib
 import inspect
 import sys
@@ -125,6 +124,9 @@ async def wait_applied_async(client: _native.Client, participant: int, db: objec
 
 
 async def _sleep(wait: _native._Wait) -> None:
+    # Programs without an event loop should not pay for this import.
+    import asyncio
+
     socket = wait.socket()
     if socket is None:
         await asyncio.sleep(wait.sleep_max())
