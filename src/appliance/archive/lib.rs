@@ -9,6 +9,7 @@
 //! | `format`, `name` | the bytes of a file, and its name |
 //! | `files`, `dir`, `memory` | what the archive needs of a disk; a directory; the simulator's disk |
 //! | `writer`, `segment`, `scan` | writing one file; looking something up in one; reading all of one |
+//! | `filter` | which ids and participants a closed file may have |
 //! | `chain` | which history a file continues; what it holds; which files are of one history |
 //! | `numbers`, `holdings` | sets of order numbers; which of them are held, gone or unknown |
 //! | `rules` | what the archives of all servers decide together |
@@ -27,6 +28,7 @@ mod batch;
 pub mod chain;
 mod dir;
 mod files;
+mod filter;
 mod format;
 pub mod holdings;
 mod jobs;
@@ -57,5 +59,5 @@ pub use loose::Loose;
 pub use memory::Memory;
 pub use name::{Kind, Name};
 pub use recorder::{End, Extent, Lane, Recorder};
-pub use store::{FILTERS_BYTES, Limits};
+pub use store::Limits;
 pub use worker::{Link, Worker, link};

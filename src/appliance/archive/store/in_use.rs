@@ -6,7 +6,7 @@ use std::ops::{Deref, RangeInclusive};
 
 use ordain_types::{NodeId, Timestamp};
 
-use super::filters::Filter;
+use crate::filter::Filter;
 use crate::holdings::Extent;
 use crate::name::Name;
 use crate::numbers::Numbers;

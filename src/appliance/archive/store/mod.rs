@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `in_use`, `spares` | the files in use; all others, and why |
 //! | `peers` | whom to ask next for what this archive lacks |
-//! | `hints`, `filters` | where readers have stopped; which files a search need not open |
+//! | `hints` | where readers have stopped |
 //! | `state` | the store itself |
 //! | `upkeep`, `report` | what is due with each view; the status that goes back |
 //! | `directory`, `admit` | noticing files that come and go; taking files into use |
@@ -20,14 +20,13 @@
 //!
 //! **Invariants**: a status claims only what is synced, and what the ledger of the view has delivered. A number that a
 //! spare may hold is never called gone.
-//! **Limits**: [`Limits::size`], about 200 bytes of memory for each file, and [`FILTERS_BYTES`].
+//! **Limits**: [`Limits::size`], about 200 bytes of memory for each file, and the filters.
 
 mod admit;
 mod deletion;
 mod directory;
 mod faults;
 mod feed;
-mod filters;
 mod hints;
 mod in_use;
 mod inquiries;
@@ -43,7 +42,6 @@ mod state;
 mod upkeep;
 mod write;
 
-pub use self::filters::FILTERS_BYTES;
 pub(crate) use self::read::{SLICE_FILES, Walk};
 pub use self::state::Limits;
 pub(crate) use self::state::Store;

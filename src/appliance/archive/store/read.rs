@@ -17,11 +17,11 @@ use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};
 
 use super::faults::NOTE_EVERY;
-use super::filters::Key;
 use super::hints::Hint;
 use super::in_use::FileInUse;
 use super::state::{Store, Trouble};
 use crate::files::Files;
+use crate::filter::Key;
 use crate::format;
 use crate::holdings::{Presence, Survey};
 use crate::jobs::{Ask, Asker, Chunk, Found};

@@ -5,7 +5,6 @@ use std::io;
 
 use ordain_types::{LocalTime, NodeId, Span, Timestamp};
 
-use super::filters::FILTERS_BYTES;
 use super::hints::Hints;
 use super::in_use::{FilesInUse, Index};
 use super::inquiries::Inquiries;
@@ -14,6 +13,7 @@ use super::roster::Roster;
 use super::spares::{Doubts, Failure, Spares};
 use crate::chain::{Mark, Origin};
 use crate::files::{FailedRead, Fault, Files};
+use crate::filter::FILTERS_BYTES;
 use crate::holdings::{Extent, Survey};
 use crate::jobs::{Asker, Counters, View, Wanted};
 use crate::name::Name;

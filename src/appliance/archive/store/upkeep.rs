@@ -7,8 +7,10 @@
 
 use ordain_types::Span;
 
+use super::in_use::Index;
 use super::state::{History, Source, Store, Trouble, Writing};
 use crate::files::Files;
+use crate::filter::Filter;
 use crate::jobs::{Status, View};
 use crate::scan;
 
@@ -19,6 +21,9 @@ const LIST_PER_FILE: Span = Span::micros(500);
 const CHECK_ALL_WITHIN: Span = Span::secs(86_400);
 /// A file is closed after this time at the latest, so that a copy of the closed ones is no older.
 const OPEN_MAX: Span = Span::secs(600);
+/// The most filters that one view makes, and their bytes. Writes wait meanwhile.
+const FILTERS_AT_ONCE: usize = 512;
+const FILTER_BYTES_AT_ONCE: usize = 768 << 10;
 
 impl<F: Files> Store<F> {
     /// Takes the server's latest view, does the upkeep that is due, and returns the archive's status.
@@ -126,6 +131,35 @@ impl<F: Files> Store<F> {
         self.attempt(|store| store.close_file(Source::Feed));
         self.attempt(|store| store.close_file(Source::Peer));
         self.attempt(Self::mark_end);
+    }
+
+    /// Makes some of the filters that are due, newest first, and drops those that no longer fit the memory.
+    fn update_filters(&mut self) {
+        if !self.history.in_use.has_filters_due {
+            return;
+        }
+        let mut bytes = 0;
+        let mut made_files = 0;
+        let mut made_bytes = 0;
+        for index in (0..self.history.in_use.len()).rev() {
+            let file = &self.history.in_use[index];
+            if bytes < self.filters_bytes && matches!((&file.index, &file.filter), (Index::Closed, Filter::Due)) {
+                if made_files == FILTERS_AT_ONCE || made_bytes >= FILTER_BYTES_AT_ONCE {
+                    return;
+                }
+                // Whoever needs the file will meet the same fault, and deal with it.
+                let filter = self.look_into(index, |segment, _| Filter::of(segment)).unwrap_or(Filter::Absent);
+                made_files += 1;
+                made_bytes += filter.bytes();
+                *self.history.in_use.filter_mut(index) = filter;
+            }
+            let filter = self.history.in_use.filter_mut(index);
+            bytes += filter.bytes();
+            if bytes >= self.filters_bytes {
+                *filter = Filter::Absent;
+            }
+        }
+        self.history.in_use.has_filters_due = false;
     }
 
     fn tend_head(&mut self) -> Result<(), Trouble> {

@@ -50,7 +50,7 @@ fn by_id(order: u64) -> [Ask; 2] {
 
 #[test]
 fn a_search_opens_only_the_files_that_may_have_its_id_or_its_participant() {
-    let (files, mut server) = many_files(crate::FILTERS_BYTES);
+    let (files, mut server) = many_files(crate::filter::FILTERS_BYTES);
     for order in (1..=LAST).step_by(7).chain([LAST + 1, u64::MAX]) {
         for ask in by_id(order) {
             let (found, reads) = search(&files, &mut server, ask);

@@ -9,7 +9,7 @@ use crate::WireError;
 use crate::bytes::{Field, Fields, Reader, fixed_message};
 use crate::history::Landmark;
 
-/// A digest of a transaction's participants and data. It spares a FIND the data, however long that is.
+/// A digest of a transaction's participants and data. It spares a FIND even long data (R-LONG-ARCHIVE).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents(pub [u8; 16]);
 

@@ -1,0 +1,67 @@
+//! R-FILTER: a Bloom filter of the ids and the participants of a closed file. With these, a search opens only the files
+//! that may have what it looks for.
+//!
+//! **Invariant**: a filter is made from all of a file's index, after that has passed its checksums. So it never hides a
+//! transaction. A file without a filter is simply opened.
+//! **Limits**: [`FILTERS_BYTES`] for all filters, which go to the newest files.
+//! **Not here**: when filters are made and dropped (`store::upkeep`).
+
+use fastbloom::BloomFilter;
+use ordain_types::NodeId;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::files::{Fault, Files};
+use crate::segment::Segment;
+
+/// The most memory of all filters. It is enough for 11 million transactions.
+pub(crate) const FILTERS_BYTES: usize = 32 << 20;
+/// With these two, a search opens one in about 25,000 files in vain.
+const BYTES_PER_KEY: usize = 3;
+const HASHES: u32 = 8;
+
+/// What is known of a closed file's contents without opening it.
+#[derive(Debug, Default)]
+pub(crate) enum Filter {
+    #[default]
+    Due,
+    /// The file is too old for the memory, or its index could not be read.
+    Absent,
+    Ready(BloomFilter),
+}
+
+/// An id or a participant, as a filter takes it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Key(u64);
+
+impl Key {
+    /// `hash` is the id's hash in the file's index.
+    #[inline]
+    pub(crate) fn of_id(hash: u32) -> Self {
+        // The filter needs all 64 bits to vary.
+        Self(u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    }
+
+    pub(crate) fn of_participant(id: NodeId) -> Self {
+        Self(xxh3_64(&id.get().to_le_bytes()))
+    }
+}
+
+impl Filter {
+    /// Whether the file is known to lack this key.
+    #[inline]
+    pub(crate) fn excludes(&self, key: Key) -> bool {
+        matches!(self, Self::Ready(filter) if !filter.contains_hash(key.0))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        if let Self::Ready(filter) = self { filter.num_bits() / 8 } else { 0 }
+    }
+
+    pub(crate) fn of<F: Files>(segment: &mut Segment<'_, F>) -> Result<Self, Fault> {
+        let bits = 8 * BYTES_PER_KEY * segment.key_count();
+        let mut filter = BloomFilter::with_num_bits(bits.max(64)).seed(&0).hashes(HASHES);
+        segment.each_id_hash(|hash| _ = filter.insert_hash(Key::of_id(hash).0))?;
+        segment.each_participant(|id| _ = filter.insert_hash(Key::of_participant(id).0))?;
+        Ok(Self::Ready(filter))
+    }
+}
