@@ -130,7 +130,8 @@ impl WithData {
             // The reply to a repeated query begins again, and must not undo what has come since.
             self.pieces += u64::from(offset + page.bytes.len() == begun.bytes.len());
             begun.absorb_early();
-            if begun.bytes.len() <= begun.last_asked && begun.early.is_empty() {
+            // A read that has skipped what is gone repeats its first query after a loss, and so gets the first piece.
+            if offset > 0 && begun.bytes.len() <= begun.last_asked && begun.early.is_empty() {
                 // The rest of the batch is on its way.
                 return Step::Ignore;
             }

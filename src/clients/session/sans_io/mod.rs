@@ -27,7 +27,7 @@
 //! | `latest_order` | `idempotency`, `lookups` | the order number that makes a late retry safe; finding its place |
 //! | `reassembly`, `provisional` | `answers`, `provisional` | answers, by runs or in parts; those not certain yet |
 //! | | `instances`, `history` | which instance of the order to trust; successors and rollbacks |
-//! | `auth` | `address_validation` | MACs; the reply to a CHALLENGE |
+//! | `auth` | `connection` | MACs; the reply to a CHALLENGE |
 //! | | `path_mtu` | probing for the longest datagram that a path carries |
 //!
 //! **Retries** carry the same number in the same session, so that a request cannot be ordered twice. A request ends as

@@ -78,7 +78,9 @@ impl Reassembler {
                 // A provisional part never replaces a certain one.
                 return Ok(());
             }
-            if stored.provisional && (received != stored || slot.from != from) {
+            // A request may have got a new number since, or a lookup of its own.
+            let answers_other_question = received.request != stored.request;
+            if answers_other_question || (stored.provisional && (received != stored || slot.from != from)) {
                 // Provisional answers may differ even with the same head, so start again and do not mix them.
                 slot.assembly = Assembly::new(view);
                 slot.from = from;
@@ -125,5 +127,40 @@ impl Reassembler {
     /// Frees the slot when its request has finished.
     pub(super) fn release(&mut self, index: u8) {
         self.free.push(index);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, RequestNo, ServerId, SessionId, Timestamp};
+    use ordain_wire::BodyWriter;
+    use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
+    use ordain_wire::client::{ToClient, parse_to_client};
+
+    use super::Reassembler;
+
+    /// Adds one of the two parts of an answer. Returns whether the answer is whole now, or `None` for a contradiction.
+    fn add(answers: &mut Reassembler, held: &mut Option<u8>, request: u64, order: u64, part: u8) -> Option<bool> {
+        let request = RequestNo::new(request);
+        let order = OrderNo::new(order);
+        let head = AnswerHead { request, order, ts: Timestamp::new(5), instance: Instance::new(1), provisional: false };
+        let mut bytes = [0; 200];
+        let mut body = BodyWriter::new(&mut bytes);
+        let only = std::iter::once((NodeId::new(part.into()), ParticipantSeq::new(1), std::iter::empty()));
+        put_parts(&mut body, AnswerKind::Answer, &head, part..2, only).unwrap();
+        let message = parse_to_client(body.bytes(), SessionId::default()).unwrap().next();
+        let Some((_, ToClient::Answer(view))) = message else { panic!("{message:?}") };
+        answers.add(held, ServerId::default(), &view).ok()?;
+        Some(answers.whole(held.unwrap()).is_some())
+    }
+
+    #[test]
+    fn the_answer_to_a_lookup_replaces_half_an_answer_to_the_request() {
+        let mut answers = Reassembler::default();
+        let mut held = None;
+        assert_eq!(add(&mut answers, &mut held, 41, 7, 0), Some(false));
+        assert_eq!(add(&mut answers, &mut held, 41, 8, 1), None, "one request has two places");
+        assert_eq!(add(&mut answers, &mut held, 1, 7, 1), Some(false));
+        assert_eq!(add(&mut answers, &mut held, 1, 7, 0), Some(true));
     }
 }

@@ -1,6 +1,5 @@
 //! [`Machine`]: its state, and the steps of a turn. Each file here adds the methods of one mechanism.
 
-mod address_validation;
 mod answers;
 mod connection;
 mod data;

@@ -170,6 +170,27 @@ fn a_long_transaction_is_read_in_batches_of_pieces() {
 }
 
 #[test]
+fn a_long_transaction_behind_what_is_gone_is_read_despite_a_lost_piece() {
+    let mut cluster = Testbed::formed(Setup { retain_entries: 128, ..ONE_SERVER }, 0, Default::default());
+    cluster.turn_long_data_on();
+    let tx = cluster.new_tx();
+    let place = cluster.call(move |connector| send_together(&mut connect(connector), &[tx], 9 * DATA_MAX));
+    let place = *place[0].as_ref().unwrap();
+    while cluster.roles(A).ledger().retained_from().get() < place {
+        cluster.send(1);
+    }
+    let was_lost = Cell::new(false);
+    let is_later_piece =
+        |message: &ToClient<'_>| matches!(message, ToClient::Transactions(page) if page.from.offset > 0);
+    cluster.lose(move |datagram| datagram.tells(is_later_piece) && !was_lost.replace(true));
+    let data: Vec<u8> = cluster.call(move |connector| {
+        let (batch, _) = connector.reader(Span::secs(5)).unwrap().read(Lookup::Order(OrderNo::new(1)), 1).unwrap();
+        batch.iter().flat_map(|transaction| transaction.data).copied().collect()
+    });
+    assert!(place > 1 && cluster.lost.len() == 1 && data == data_of(tx, 9 * DATA_MAX));
+}
+
+#[test]
 fn a_sender_keeps_its_order_on_a_lossy_link() {
     passes(THREE_SERVERS, |cluster| {
         cluster.turn_long_data_on();
