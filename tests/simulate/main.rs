@@ -99,7 +99,7 @@ fn assert_enough_data(tally: &Tally) {
 fn schedules_with_the_production_setting_violate_nothing() {
     let seed = seed("schedules_with_the_production_setting_violate_nothing");
     let mut tally = Tally::default();
-    for at in 0..48 {
+    for at in 0..96 {
         let schedule = Schedule::new(schedule_seed(seed.seed, at), 3, Faults::Production);
         tally.add(&run(&schedule).unwrap_or_else(|violation| panic!("{violation}")));
     }

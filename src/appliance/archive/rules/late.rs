@@ -44,18 +44,20 @@ pub struct Search {
     cut: Option<OrderNo>,
     /// Another transaction has used the id. An id may have been used several times, so the search goes on.
     is_taken: bool,
+    /// The id was used after the cut. [`Verdict::BeyondCut`] would ask the client to send it yet again.
+    is_sent_anew: bool,
 }
 
 impl Search {
     #[must_use]
     pub const fn new(tx: TxId, after: OrderNo, cut: Option<OrderNo>) -> Self {
-        Self { tx, after, cut, is_taken: false }
+        Self { tx, after, cut, is_taken: false, is_sent_anew: false }
     }
 
     #[must_use]
     pub fn next_step(&self, ledger: &Ledger) -> Step {
-        if self.cut.is_some_and(|cut| self.after >= cut) {
-            return self.end();
+        if self.has_passed_cut() && (self.is_taken || self.is_sent_anew) {
+            return Step::End(self.verdict());
         }
         if !ledger.remembers_ids_after(self.after) {
             return Step::InArchive(self.after);
@@ -64,7 +66,7 @@ impl Search {
             Some(order) if ledger.record(order).is_some() => Step::InLedger(order),
             // The ledger remembers ids for longer than their records.
             Some(order) => Step::InArchive(OrderNo::new(order.get() - 1)),
-            None => self.end(),
+            None => Step::End(self.verdict()),
         }
     }
 
@@ -77,6 +79,7 @@ impl Search {
     /// Notes that the next transaction with the id has the number `order`, and is not the one that is sought.
     pub fn pass_other(&mut self, order: OrderNo) {
         self.is_taken |= self.counts(order);
+        self.is_sent_anew |= !self.counts(order);
         self.pass_absent(order);
     }
 
@@ -85,11 +88,22 @@ impl Search {
         self.after = self.after.max(through);
     }
 
-    const fn end(&self) -> Step {
-        Step::End(match self.cut {
+    /// The verdict if the next transactions that the search needs are gone.
+    #[must_use]
+    pub fn verdict_at_gone(&self) -> Verdict {
+        if self.has_passed_cut() { self.verdict() } else { Verdict::Unknown }
+    }
+
+    fn has_passed_cut(&self) -> bool {
+        self.cut.is_some_and(|cut| self.after >= cut)
+    }
+
+    const fn verdict(&self) -> Verdict {
+        match self.cut {
             _ if self.is_taken => Verdict::Taken,
+            Some(_) if self.is_sent_anew => Verdict::Unknown,
             Some(_) => Verdict::BeyondCut,
             None => Verdict::Absent,
-        })
+        }
     }
 }

@@ -221,10 +221,12 @@ impl Out {
 
     /// Transactions that the search needs are gone. Only a record in the ledger can still settle it.
     fn settle_across_gone(&mut self, ledger: &Ledger, lookup: &mut Lookup) -> Progress {
+        // A record in the ledger may lie far ahead, so the verdict must be taken before the search passes it.
+        let verdict = lookup.search.verdict_at_gone();
         let in_ledger = ledger.by_tx(lookup.find.tx);
         match in_ledger.map(|order| self.compare_record(ledger, order, lookup)) {
             Some(Progress::Answered) => Progress::Answered,
-            _ => self.tell_verdict(ledger, Verdict::Unknown, lookup),
+            _ => self.tell_verdict(ledger, verdict, lookup),
         }
     }
 

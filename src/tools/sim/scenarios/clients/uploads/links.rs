@@ -106,7 +106,7 @@ fn a_flood_of_long_data_harms_only_its_sender() {
     cluster.network.limit_servers(FAST_ETHERNET);
     let epochs = |cluster: &mut Testbed| [0, 1, 2].map(|server| cluster.roles(server).metrics().epoch.get());
     let epochs_before = epochs(&mut cluster);
-    let flood: Vec<_> = (0..12).map(|_| cluster.begin_uploads(12, LONG_DATA_MAX)).collect();
+    let flood: Vec<_> = (0..12).map(|_| cluster.begin_uploads(40, LONG_DATA_MAX)).collect();
     cluster.run(50 * MS);
 
     cluster.client_name = "light";
