@@ -224,3 +224,13 @@ def test_a_client_serves_one_event_loop_after_another(cluster):
 
     assert [asyncio.run(send_and_leave_five_behind()) for _ in range(3)] == [1, 7, 13]
     run(send_from_two_loops())
+
+
+def test_asyncio_is_imported_only_when_it_is_used():
+    program = """
+import sys, ordain
+assert "asyncio" not in sys.modules
+assert all(hasattr(ordain, name) for name in ordain.__all__)
+assert "asyncio" in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
