@@ -442,11 +442,18 @@ impl Cache {
                 slot.forget();
             }
         }
-        match self.slots.iter_mut().find(|slot| slot.will_answer(ask)) {
-            Some(slot) => slot.purpose = Purpose::Awaited,
+        match self.likely_to_answer(ask) {
+            Some(index) => self.slots[index].purpose = Purpose::Awaited,
             None => self.queue_read(ask, Purpose::Awaited),
         }
         Err(Unread::Pending)
+    }
+
+    /// The slot of a read in flight that makes this one needless. A client asks for several pages of a range at once,
+    /// and a read for each of them would fetch the same transactions many times.
+    fn likely_to_answer(&self, ask: Ask) -> Option<usize> {
+        let usual_len = Position::of(ask.lookup).and_then(|at| self.slots.iter().find_map(|slot| slot.mean_len(at)));
+        self.slots.iter().position(|slot| slot.will_answer(ask, usual_len))
     }
 
     /// Whether a read may take one of the readers' slots, although no peer waits for it.
@@ -502,13 +509,14 @@ impl Cache {
         for _ in 0..AHEAD {
             let Some(chunk) = self.slots[index].loaded().filter(|chunk| !chunk.bytes.is_empty()) else { return };
             let next = Position { number: chunk.found.next, ..position };
-            let is_next = |slot: &Slot| slot.ask().is_some_and(|ask| ask.lookup == next.lookup());
+            let is_next = |slot: &Slot| slot.has(next) || slot.ask().is_some_and(|ask| ask.lookup == next.lookup());
             if let Some(following) = self.slots.iter().position(is_next) {
                 index = following;
                 continue;
             }
-            if ledger.is_past_retention(next.lookup()) {
-                self.queue_read(self.ask_for(ledger, next, asker, 2 * chunk.ask.bytes), Purpose::Ahead);
+            let ask = self.ask_for(ledger, next, asker, 2 * chunk.ask.bytes);
+            if ledger.is_past_retention(next.lookup()) && self.likely_to_answer(ask).is_none() {
+                self.queue_read(ask, Purpose::Ahead);
             }
             return;
         }

@@ -1,5 +1,6 @@
 //! One chunk of the cache, from the read that is asked for to the last page that is served from it.
 
+use std::num::NonZeroUsize;
 use std::ops::Range;
 
 use ordain_archive::holdings::Presence;
@@ -205,16 +206,25 @@ impl Slot {
         self.ask().is_some_and(|own| Ask { bytes: wanted.bytes, ..own } == wanted)
     }
 
-    /// Whether the read that is in flight is likely to answer this one too.
-    pub(super) fn will_answer(&self, wanted: Ask) -> bool {
+    /// Whether the read that is in flight is likely to answer this one too, if transactions have about `usual_len`.
+    pub(super) fn will_answer(&self, wanted: Ask, usual_len: Option<NonZeroUsize>) -> bool {
         let Some(own) = self.in_flight() else { return false };
+        let reach = usual_len.map_or(0, |len| own.bytes / len) as u64;
         match Position::of(own.lookup).zip(Position::of(wanted.lookup)) {
             Some((own, wanted)) => {
                 // A number before the start of the read wraps around, and so is not near.
-                own.participant == wanted.participant && wanted.number.wrapping_sub(own.number) < NEAR
+                own.participant == wanted.participant && wanted.number.wrapping_sub(own.number) < reach.max(NEAR)
             }
             None => self.is_for(wanted),
         }
+    }
+
+    /// The mean length of its transactions, if it has some of the sequence that `position` counts in.
+    pub(super) fn mean_len(&self, position: Position) -> Option<NonZeroUsize> {
+        let chunk = self.loaded()?;
+        Position::of(chunk.ask.lookup).filter(|own| own.participant == position.participant)?;
+        let count = usize::try_from(chunk.found.next.checked_sub(chunk.found.from)?).ok()?;
+        NonZeroUsize::new(chunk.bytes.len().checked_div(count)?)
     }
 
     /// Whether it is recent enough to say what the archive lacks.
