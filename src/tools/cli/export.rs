@@ -16,7 +16,7 @@ use ordain_wire::transaction::TransactionView;
 
 use crate::backup::inspect;
 use crate::error::{Error, Status};
-use crate::out::transaction::write_line;
+use crate::out::transaction::{print_lines, write_line};
 use crate::participant::Form;
 use crate::{out, participant};
 
@@ -90,7 +90,7 @@ fn print_past_retention(ledger: &Ledger, archived: &mut InheritedArchives, json:
     let mut count = 0;
     let mut print = |line: &[u8]| {
         count += 1;
-        out::text(String::from_utf8_lossy(line))
+        print_lines(line)
     };
     // The files may be larger than the memory, so their lines are merged in as they are read.
     let mut merge = |transaction: &TransactionView<'_>| -> Result<(), Error> {
@@ -162,7 +162,7 @@ fn read_all(
             each(&transaction, &mut text);
             true
         });
-        out::text(String::from_utf8_lossy(&text))?;
+        print_lines(&text)?;
         if !page.more {
             return Ok(());
         }

@@ -349,7 +349,7 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
         let mut line = Vec::new();
         let as_json = false;
         out::transaction::write_line(&call.view, as_json, &mut line);
-        out::text(String::from_utf8_lossy(&line))?;
+        out::transaction::print_lines(&line)?;
     }
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
     Ok(())

@@ -16,7 +16,7 @@ use crate::error::{Error, Status};
 use crate::flags::expected::Expected;
 use crate::flags::{DATE, Target, check_server, date, number, server_id, span, tx_id};
 use crate::out;
-use crate::out::transaction::write_line;
+use crate::out::transaction::{print_lines, write_line};
 use crate::signals::Interrupt;
 
 /// The longest that `--follow` waits before it looks for an interrupt.
@@ -355,7 +355,7 @@ fn print(batch: &Batch, json: bool) -> Result<(), Error> {
     for transaction in batch.iter() {
         write_line(&transaction.view, json, &mut text);
     }
-    Ok(out::text(String::from_utf8_lossy(&text))?)
+    Ok(print_lines(&text)?)
 }
 
 impl From<SubscriptionError> for Error {

@@ -14,8 +14,7 @@
 //! **The method of the comparison.** The load is a closed loop: a client sends its next transfer when it knows the
 //! outcome of the last, and both shards have committed that. Every transfer crosses shards. Both methods use the same
 //! PostgreSQL servers and tables, with `fsync` on, and Ordain's journal is on. Of the two variants of two-phase commit,
-//! the faster counts. To judge the speed, use an idle host and `--profile dist`, because `--release` leaves tokio and
-//! the PostgreSQL driver unoptimised.
+//! the faster counts. To judge the speed, use an idle host and `--profile dist`.
 
 #![expect(clippy::disallowed_methods, reason = "a user's program, with times of its own")]
 

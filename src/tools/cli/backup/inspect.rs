@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::error::{Error, Status};
 use crate::out;
-use crate::out::transaction::write_line;
+use crate::out::transaction::{print_lines, write_line};
 
 /// An export is printed in pieces of this size.
 const PRINT_AT: usize = 64 << 10;
@@ -103,13 +103,13 @@ pub(crate) fn export(mut archives: Archives, json: bool) -> Result<Status, Error
         let mut print = |transaction: &TransactionView<'_>| {
             write_line(transaction, json, &mut text);
             if text.len() > PRINT_AT {
-                out::text(String::from_utf8_lossy(&text))?;
+                print_lines(&text)?;
                 text.clear();
             }
             Ok(())
         };
         flaws.append(&mut walk::<Error>(&mut archives, branch, &mut print)?);
-        out::text(String::from_utf8_lossy(&text))?;
+        print_lines(&text)?;
     }
     for flaw in &flaws {
         out::warning(format_args!("ordain: warning: {flaw}"));

@@ -42,7 +42,7 @@ impl From<io::Error> for Broken {
 /// # Errors
 /// If the write fails; a command should propagate it with `?`.
 pub fn line(text: impl fmt::Display) -> Result<(), Broken> {
-    write_stdout(&format!("{}\n", plain(&text.to_string(), &['\t'])))
+    write_stdout(format!("{}\n", plain(&text.to_string(), &['\t'])).as_bytes())
 }
 
 /// Writes text of any number of lines to stdout.
@@ -50,7 +50,7 @@ pub fn line(text: impl fmt::Display) -> Result<(), Broken> {
 /// # Errors
 /// If the write fails; a command should propagate it with `?`.
 pub fn text(text: impl fmt::Display) -> Result<(), Broken> {
-    write_stdout(&plain(&text.to_string(), &['\t', '\n']))
+    write_stdout(plain(&text.to_string(), &['\t', '\n']).as_bytes())
 }
 
 /// Passes on the result of a write, for a command whose exit status is a verdict. A reader that has gone must not
@@ -116,9 +116,9 @@ fn write_stderr(text: &str) {
     let _ = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
 
-fn write_stdout(text: &str) -> Result<(), Broken> {
+fn write_stdout(text: &[u8]) -> Result<(), Broken> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes())?;
+    stdout.write_all(text)?;
     Ok(stdout.flush()?)
 }
 
