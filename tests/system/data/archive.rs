@@ -538,3 +538,22 @@ fn a_repeat_without_a_token_gets_its_place_while_memory_has_only_its_id() {
     let next = send(&mut connect(&cluster, "local"), 10_001..=10_001);
     assert_eq!(next[0].order.get(), 10_001);
 }
+
+/// A reader asks for many pages at once. If each of them began a read of its own, those reads would overlap.
+#[test]
+fn a_query_over_the_archive_makes_the_server_read_it_once() {
+    const COUNT: u64 = 40_000;
+    let cluster = Cluster::start_with(1, &[&SMALL[..], &["archive.size=64MiB"]].concat());
+    send(&mut connect(&cluster, "local"), 1..=COUNT);
+    wait_archived(&cluster, 1, COUNT - RETAINED);
+    let bytes_read = || -> u64 {
+        let counters = fs::read_to_string(format!("/proc/{}/io", cluster.pid(1))).unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+    };
+    let before = bytes_read();
+    let printed = run(&cluster, "query stream --from 1 --config ordain.toml --timeout 60s", 0, "");
+    assert_eq!(printed.lines().count() as u64, COUNT);
+    let read = bytes_read() - before;
+    let stored = COUNT * (LEN as u64 + 100);
+    assert!((stored / 2..2 * stored).contains(&read), "{read} bytes were read for about {stored}");
+}
