@@ -3,8 +3,8 @@
 //! The search moves forward through the order, first in the archive and then in the ledger. It ends at the first
 //! transaction with the id and the contents that the client has named.
 //!
-//! **Invariant**: no transaction with the id lies between the client's number and [`Search::after`], unless the search
-//! has noted that the id is taken. The client sends its transaction again on the verdict [`Verdict::Absent`], so a
+//! **Invariant**: no transaction with the id lies between the client's number and the search's position, unless the
+//! search has noted that the id is taken. The client sends its transaction again on [`Verdict::Absent`], so a
 //! number that was skipped here could give it a second place.
 //! **Not here**: reading the archive, and the replies (`server::order::archive::lookups`).
 
