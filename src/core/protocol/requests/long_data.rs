@@ -81,10 +81,13 @@ impl<W: Copy> Replica<W> {
             self.judge_too_long(now, upload.tx, upload.since, upload.len)?;
         }
         let cost = Cost::default().with_data(upload.len);
-        match self.flow.check_capacity(now.local, upload.key.principal, cost) {
-            Ok(_) => Ok(()),
-            Err(retry_after) => Err(Deferral::new(Refusal::Overloaded, retry_after)),
+        if let Err(retry_after) = self.flow.check_capacity(now.local, upload.key.principal, cost) {
+            return Err(Deferral::new(Refusal::Overloaded, retry_after));
         }
+        // The ring may be full of frames that only a lagging server lacks. They can give way while the data arrives,
+        // which spares the sender a refusal and a second upload.
+        let _has_room = self.streams.request_room_for_pieces(upload.len.div_ceil(DATA_MAX));
+        Ok(())
     }
 
     /// R-UPLOAD-BUFFER: refuses a request as `overloaded`, because there is no buffer for its data.

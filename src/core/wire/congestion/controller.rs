@@ -117,7 +117,7 @@ impl Controller {
 
     /// Records a measured round trip.
     pub fn on_round_trip(&mut self, now: LocalTime, took: Span) {
-        if self.base.is_none_or(|base| took <= base) {
+        if self.base.is_none() {
             self.base = Some(took);
             self.base_seen_at = now;
         }
@@ -208,10 +208,13 @@ impl Controller {
         // tiny window may have come late to a full queue, which it takes for distance.
         let may_ignore_loss = (WINDOW_INITIAL / 2 + 1..self.usual).contains(&self.window);
         let has_room = self.queue == Queue::Empty && (is_loss_light || may_ignore_loss);
+        // Few round trips cannot tell jitter from a short queue. Cautious steps would then not make up for random loss.
+        let may_be_jitter = self.queue == Queue::Short && (2 * WINDOW_MIN..self.usual).contains(&self.window);
+        let rounds_per_datagram = if may_be_jitter { ROUNDS_PER_STEP } else { ROUNDS_PER_CAUTIOUS_STEP };
         if has_room && self.rounds_since_step >= ROUNDS_PER_STEP {
             // One datagram at a time would take minutes to fill a long and fast path.
             self.window += self.window.div_ceil(8);
-        } else if self.rounds_since_step >= ROUNDS_PER_CAUTIOUS_STEP {
+        } else if self.rounds_since_step >= rounds_per_datagram {
             self.window += 1;
         }
     }
@@ -222,6 +225,10 @@ impl Controller {
             self.is_in_slow_start |= shortest.get() > 4 * self.base().get() + LONG_QUEUE.get();
             self.base = Some(shortest);
         }
+        // A process that is paused between reading its clock and its socket measures too little. If one such round set
+        // the base, the path would seem to have a long queue until the base expires.
+        let confirmed = shortest.max(self.previous.shortest_trip.unwrap_or(self.base()));
+        self.base = Some(self.base().min(confirmed));
         let base = self.base().get();
         let delay = shortest.get().saturating_sub(base);
         // The shortest of many round trips has little jitter left. Without reordering, most of the deviation comes from

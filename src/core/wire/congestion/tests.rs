@@ -130,3 +130,44 @@ fn heavy_random_loss_leaves_the_usual_window() {
     let outcome = link.run(1);
     assert!(outcome.used_percent >= 50, "{outcome:?}");
 }
+
+/// Plays one round in which the whole window is used, and returns when it ends.
+fn play_round(controller: &mut Controller, began: LocalTime, measured: Span, lost: u64) -> LocalTime {
+    let now = began.plus(Span::millis(10));
+    controller.on_sent(controller.window());
+    for _ in 0..lost {
+        controller.on_lost(began);
+    }
+    for _ in lost..controller.window() {
+        controller.on_round_trip(now, measured);
+        controller.on_delivered(now, LocalTime::default(), Span::default());
+    }
+    controller.on_delivered(now, began, Span::default());
+    now
+}
+
+#[test]
+fn one_round_trip_that_is_measured_too_short_does_not_hold_the_window_down() {
+    let mut controller = Controller::new(16);
+    let mut now = LocalTime::new(MS);
+    for measured_ms in [10, 10, 1, 10, 10, 10] {
+        let before = controller.window();
+        now = play_round(&mut controller, now, Span::millis(measured_ms), 0);
+        assert!(controller.window() > before, "{controller:?}");
+    }
+}
+
+/// One datagram in 50 is lost, and jitter makes each round look as if it had met a short queue.
+#[test]
+fn jitter_and_light_loss_leave_a_window_like_that_of_tcp() {
+    let mut controller = Controller::new(16);
+    let mut now = play_round(&mut controller, LocalTime::new(MS), Span::millis(10), 0);
+    let mut sent = 0;
+    for _ in 0..500 {
+        let lost = (sent % 50 + controller.window()) / 50;
+        sent += controller.window();
+        now = play_round(&mut controller, now, Span::millis(14), lost);
+    }
+    // TCP Reno has a mean window of 1.22 / sqrt(loss), which is 8.6 here.
+    assert!(sent >= 6 * 500, "the mean window is {}", sent / 500);
+}

@@ -106,7 +106,7 @@ fn a_flood_of_long_data_harms_only_its_sender() {
     cluster.network.limit_servers(FAST_ETHERNET);
     let epochs = |cluster: &mut Testbed| [0, 1, 2].map(|server| cluster.roles(server).metrics().epoch.get());
     let epochs_before = epochs(&mut cluster);
-    let flood: Vec<_> = (0..12).map(|_| cluster.begin_uploads(40, LONG_DATA_MAX)).collect();
+    let flood: Vec<_> = (0..12).map(|_| cluster.begin_uploads(40, 48 * DATA_MAX)).collect();
     cluster.run(50 * MS);
 
     cluster.client_name = "light";
@@ -142,6 +142,50 @@ fn a_sender_fills_a_long_and_lossy_link() {
         let took_us = (cluster.now - began) / 1_000;
         hold!(sent.get() < needed + needed / 8, "R-CONGESTION", "{} bytes were sent", sent.get());
         hold!(took_us < 2 * needed as u64, "R-CONGESTION", "it took {took_us} us");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_sender_fills_a_fast_link_with_a_deep_queue() {
+    const COUNT: usize = 300;
+    passes(ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.network.limit_clients(Bandwidth { mbits: 100, queue_bytes: 375_000 });
+        cluster.network.lengthen(A, OUTSIDE, 10 * MS);
+        let sent = cluster.count_data(|_| false);
+        let began = cluster.now;
+        let uploads = cluster.begin_uploads(COUNT, LONG_DATA_MAX);
+        cluster.join_all(&[uploads]);
+        let needed = COUNT * LONG_DATA_MAX;
+        let mbits = 8_000 * needed as u64 / (cluster.now - began);
+        println!("{} {mbits}", 100 * sent.get() / needed);
+        hold!(sent.get() < needed + needed / 8, "R-CONGESTION", "{} bytes were sent", sent.get());
+        hold!(mbits >= 65, "R-CONGESTION", "it got {mbits} Mbit/s");
+        Ok(())
+    });
+}
+
+/// The rings keep their frames for the server that does not hear, until somebody wants the room.
+#[test]
+fn a_deaf_server_causes_no_second_upload() {
+    const COUNT: usize = 100;
+    passes(THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.network.limit_clients(Bandwidth { mbits: 100, queue_bytes: 300_000 });
+        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(C, _)));
+        cluster.run(SECOND);
+        cluster.arrived.clear();
+        let ids = cluster.new_ids(COUNT);
+        cluster.call(move |connector| {
+            let mut client = connect(connector);
+            for tx in ids {
+                client.send(tx, &[PARTICIPANT], &data_of(tx, 48 * DATA_MAX)).unwrap();
+            }
+        });
+        let is_overload = |reply: &ToClient<'_>| matches!(reply, ToClient::Refused(it) if it.reason == Refusal::Overloaded);
+        let refusals = cluster.arrived.iter().filter(|datagram| datagram.tells(is_overload)).count();
+        hold!(refusals == 0, "R-UPLOAD-EARLY", "{refusals} uploads were refused");
         Ok(())
     });
 }
