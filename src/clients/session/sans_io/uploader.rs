@@ -152,14 +152,16 @@ impl Uploader {
         self.unsent.front().cloned()
     }
 
-    /// Records that the beginning of [`Self::next`] was sent.
-    pub(super) fn on_sent(&mut self, piece: Piece) {
+    /// Records that the beginning of [`Self::next`] was sent. `is_repeat` says that any attempt may have sent it before.
+    pub(super) fn on_sent(&mut self, piece: Piece, is_repeat: bool) {
         let transmission = if self.window.has_timed_out(self.now) {
             self.window.on_timeout();
             Transmission::Probe
         } else {
             self.pass_over(&piece);
-            if piece.reason == Reason::Repeated { Transmission::Repeated } else { Transmission::First }
+            // The MISSING for an earlier attempt would give too short a round trip. That is only better than none.
+            let is_ambiguous = piece.reason == Reason::Repeated || (is_repeat && self.window.round_trip.is_measured());
+            if is_ambiguous { Transmission::Repeated } else { Transmission::First }
         };
         if self.window.in_flight() == 0 {
             if self.now.since(self.progressed_at) >= IDLE_TIMEOUT {

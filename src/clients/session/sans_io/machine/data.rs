@@ -201,7 +201,7 @@ impl Machine {
         }
         let uploader = &mut self.uploaders[server.index()];
         if self.auth.acknowledges_pieces(server) {
-            return uploader.on_sent(piece);
+            return uploader.on_sent(piece, is_repeat);
         }
         uploader.pass_over(&piece);
         if !uploader.is_sending(slot) {

@@ -3,12 +3,13 @@
 //!
 //! All requests have one session, and follow the oldest, the *head*, to its server. Only the head is retried, backs off
 //! and fails over. At any trouble its *followers* are held, and answers then let them go again, as in TCP's slow start.
+//! The exception is a follower with long data that has overtaken an unfinished upload: it is just submitted again.
 //! **R-RESUME.** A failure ends all requests behind it, and stops the client until its program resumes. The next
 //! request begins a new chain of numbers.
 //! **Terms.** A *held* request waits in the client, to be sent or sent again. The *window* is how many requests may be
 //! sent, counted from the head. Numbers are request numbers of the session.
 //! **Invariants.** The held requests are the youngest, and those without a number the youngest of these. All others are
-//! at the head's server, and were sent there in order.
+//! at the head's server, and were first sent there in order.
 
 use ordain_types::{Cause, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span, WINDOW, mutate};
 use ordain_wire::auth::NameError;
@@ -23,6 +24,8 @@ use crate::sans_io::types::{Config, End, Event, RefusalDetails, SubmitError};
 
 /// How long the head first waits if a server has yet to deliver its predecessor.
 const LAG: Span = Span::micros(500);
+/// How often an upload that is out of turn is submitted again, before it is held with all behind it.
+const RESUBMITS_MAX: u32 = 3;
 /// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for
 /// ever.
 const HALF_OF_NUMBERS_USED: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
@@ -227,6 +230,11 @@ impl Machine {
         matches!(flight.queue, Queue::Wait(_) | Queue::Uploading) && flight.asked == server
     }
 
+    /// Whether a request has long data, and the server keeps that for its next attempt (R-UPLOAD).
+    fn is_data_kept_by(&self, slot: u32, server: ServerId) -> bool {
+        self.pool.get(slot).has_long_data() && self.auth.acknowledges_pieces(server)
+    }
+
     /// A server lacks a request's predecessor.
     pub(super) fn on_out_of_turn(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         self.pool.get_mut(slot).refused.insert(server);
@@ -239,6 +247,12 @@ impl Machine {
             // The predecessor has its place, but this server has yet to deliver it.
             let level = u8::try_from(attempts).unwrap_or(LEVELS).min(LEVELS);
             self.back_off(slot, now, backoff(LAG, level));
+        } else if self.upload_count > 0 && attempts <= RESUBMITS_MAX && self.is_data_kept_by(slot, server) {
+            // An earlier upload repairs its own losses, and one byte submits this request again. Holding the uploads
+            // behind it would leave the link idle after every loss.
+            self.dequeue(slot);
+            self.pool.get_mut(slot).was_held = true;
+            self.enqueue(slot, Queue::Out);
         } else if self.upload_count > 0 {
             // An earlier upload repairs its own losses. This request follows again once answers come.
             self.hold_from(slot);

@@ -146,22 +146,27 @@ fn a_sender_fills_a_long_and_lossy_link() {
     });
 }
 
+/// Each loss lets the next upload overtake, which is then refused as out of turn.
 #[test]
-fn a_sender_fills_a_fast_link_with_a_deep_queue() {
-    const COUNT: usize = 300;
+fn a_sender_in_order_fills_a_lossy_link() {
+    const COUNT: usize = 30;
     passes(ONE_SERVER, |cluster| {
         cluster.turn_long_data_on();
-        cluster.network.limit_clients(Bandwidth { mbits: 100, queue_bytes: 375_000 });
-        cluster.network.lengthen(A, OUTSIDE, 10 * MS);
+        cluster.network.limit_clients(SLOW);
+        cluster.network.lengthen(A, OUTSIDE, 60 * MS);
+        cluster.network.leak(OUTSIDE, A, 20_000, u64::MAX);
         let sent = cluster.count_data(|_| false);
+        let ids = cluster.new_ids(COUNT);
         let began = cluster.now;
-        let uploads = cluster.begin_uploads(COUNT, LONG_DATA_MAX);
-        cluster.join_all(&[uploads]);
+        let results = cluster.call(move |connector| {
+            let options = Options { timeout: Span::secs(30), ..Options::default() };
+            send_together(&mut connector.clone().in_order().connect(options).unwrap(), &ids, LONG_DATA_MAX)
+        });
+        assert!(results.into_iter().map(Result::unwrap).is_sorted());
         let needed = COUNT * LONG_DATA_MAX;
-        let mbits = 8_000 * needed as u64 / (cluster.now - began);
-        println!("{} {mbits}", 100 * sent.get() / needed);
-        hold!(sent.get() < needed + needed / 8, "R-CONGESTION", "{} bytes were sent", sent.get());
-        hold!(mbits >= 65, "R-CONGESTION", "it got {mbits} Mbit/s");
+        let took_us = (cluster.now - began) / 1_000;
+        hold!(sent.get() < needed + needed / 8, "R-TURN", "{} bytes were sent", sent.get());
+        hold!(took_us < 2 * needed as u64, "R-TURN", "it took {took_us} us");
         Ok(())
     });
 }
@@ -183,7 +188,8 @@ fn a_deaf_server_causes_no_second_upload() {
                 client.send(tx, &[PARTICIPANT], &data_of(tx, 48 * DATA_MAX)).unwrap();
             }
         });
-        let is_overload = |reply: &ToClient<'_>| matches!(reply, ToClient::Refused(it) if it.reason == Refusal::Overloaded);
+        let is_overload =
+            |reply: &ToClient<'_>| matches!(reply, ToClient::Refused(it) if it.reason == Refusal::Overloaded);
         let refusals = cluster.arrived.iter().filter(|datagram| datagram.tells(is_overload)).count();
         hold!(refusals == 0, "R-UPLOAD-EARLY", "{refusals} uploads were refused");
         Ok(())
