@@ -90,6 +90,8 @@ pub(super) struct Slot {
     /// Where the last page has ended.
     next_number: u64,
     next_offset: usize,
+    /// The furthest that an earlier page has ended.
+    reached: u64,
 }
 
 impl Slot {
@@ -104,6 +106,7 @@ impl Slot {
             touched_at: LocalTime::default(),
             next_number: 0,
             next_offset: 0,
+            reached: 0,
         }
     }
 
@@ -182,6 +185,7 @@ impl Slot {
         self.touched_at = now;
         self.next_number = chunk.found.from;
         self.next_offset = 0;
+        self.reached = 0;
         self.chunk = Some(chunk);
     }
 
@@ -251,13 +255,14 @@ impl Slot {
         }
         let chunk = self.loaded()?;
         let was_used = self.first_used_at.is_some();
-        if was_used && self.next_number >= chunk.found.next {
+        // A repeated query goes back in a chunk. If that protected it, the newest chunks would be reused first.
+        let is_finished = was_used && self.next_number.max(self.reached) >= chunk.found.next;
+        if is_finished || now.since(self.touched_at) >= RESERVED {
             return Some(Reuse::Spent(self.touched_at));
         }
-        let is_idle = now.since(self.touched_at) >= RESERVED;
         // A read ahead takes no chunk that a reader may still want.
         let yields = purpose == Purpose::Awaited && (was_used || self.purpose == Purpose::Ahead);
-        (is_idle || yields).then_some(Reuse::Unfinished(self.touched_at))
+        yields.then_some(Reuse::Unfinished(self.touched_at))
     }
 
     /// Passes on the transactions with these numbers, as far as the chunk has them and `each` takes them. Returns the
@@ -266,6 +271,7 @@ impl Slot {
         let Some(chunk) = &self.chunk else { return numbers.start };
         // Transactions differ in length, so an earlier one can be found only from the chunk's start.
         if self.next_number > numbers.start {
+            self.reached = self.reached.max(self.next_number);
             self.next_number = chunk.found.from;
             self.next_offset = 0;
         }
