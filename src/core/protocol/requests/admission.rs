@@ -93,7 +93,7 @@ impl<W: Copy> Replica<W> {
     }
 
     #[inline(always)]
-    fn keeps_up_with_majority(&self, now: Now) -> bool {
+    pub(super) fn keeps_up_with_majority(&self, now: Now) -> bool {
         self.has_quorum(now) && !self.is_left_behind(now.local)
     }
 

@@ -80,6 +80,10 @@ impl<W: Copy> Replica<W> {
         if upload.len > self.data_max_for(upload.may_be_message) {
             self.judge_too_long(now, upload.tx, upload.since, upload.len)?;
         }
+        if !self.keeps_up_with_majority(now) {
+            // Its window is full of requests that wait for a quorum. `overloaded` would keep the client here.
+            return Err(Deferral::new(Refusal::NoQuorum, UNAVAILABLE));
+        }
         let cost = Cost::default().with_data(upload.len);
         if let Err(retry_after) = self.flow.check_capacity(now.local, upload.key.principal, cost) {
             return Err(Deferral::new(Refusal::Overloaded, retry_after));

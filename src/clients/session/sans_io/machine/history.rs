@@ -105,6 +105,7 @@ impl Machine {
     /// A request that was sent may have got a place that is now lost. So it gets a retry token that names the old
     /// history. With that token, the servers refuse a retry that could order the transaction a second time.
     fn tie_requests_to_old_history(&mut self) {
+        self.lookups.forgotten = OrderNo::default();
         for slot in self.pool.slots() {
             let flight = self.pool.get_mut(slot);
             if flight.queue == Queue::Nowhere {

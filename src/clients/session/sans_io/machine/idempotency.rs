@@ -58,6 +58,10 @@ impl Machine {
             // transaction by which the servers can tell whether the token is of their history.
             self.pool.set_token(handle.slot, token);
         }
+        let flight = self.pool.get(handle.slot);
+        if flight.queue == Queue::Out {
+            self.look_up_if_late(now, flight.asked, handle.slot);
+        }
         Ok(handle)
     }
 

@@ -6,6 +6,8 @@
 //!
 //! **In a sender's order**, the retries behind the refused one are looked up with it. After a long outage they are
 //! likely to be as late, and each would otherwise take a round of its own.
+//! **Otherwise**, a request is looked up before it is sent, if an earlier refusal has shown that its token is too old.
+//! That refusal has cost an entry in the order, and an upload of the data.
 //! **Invariant**: a request gets a later token only from an ABSENT, and never if it was told that its id is in use
 //! (R-LATE-REPEAT).
 //! **Limits**: [`ASKED_MAX`] lookups are under way at once. FINDs go in the smallest datagrams, which every path carries.
@@ -41,6 +43,8 @@ enum IfAbsent {
     SendAgainFrom(OrderNo),
     /// It is behind a refused request, and was not refused itself.
     SendInTurn,
+    /// It was not refused itself, and so keeps its number.
+    SendNow,
     /// A later token would not remove the refusal's cause. A server that has not reached this number only lags.
     GiveUpFrom(OrderNo),
 }
@@ -60,7 +64,8 @@ struct Lookup {
     /// The number that the replies name.
     request: RequestNo,
     after: OrderNo,
-    contents: Contents,
+    /// Known once it was first asked for. A request gets its data only after it was submitted.
+    contents: Option<Contents>,
     if_absent: IfAbsent,
     stage: Stage,
 }
@@ -76,6 +81,8 @@ pub(super) struct Lookups {
     is_pausing: bool,
     /// How many servers were asked since one has last settled a lookup.
     asked_in_vain: usize,
+    /// The ledger has said that it has forgotten the ids up to this number. It only saves work, and proves nothing.
+    pub(super) forgotten: OrderNo,
 }
 
 impl Lookups {
@@ -121,13 +128,13 @@ impl Machine {
             // A server of the previous release has searched its archive before it has refused.
             return self.note_unknown(slot);
         }
-        if self.lookups.open.is_empty() {
-            self.lookups.asked_in_vain = 0;
-            self.turn_to(now, server);
-        }
+        self.choose_first_server(now, server);
         let token = self.pool.get(slot).since.unwrap_or_default();
         let named = refused.order_near(token.max(self.latest.last));
         let detail = refused.detail;
+        if detail == Refused::TOKEN_TOO_OLD {
+            self.lookups.forgotten = named;
+        }
         mutate!(KeepTokenOfKnownId => let detail = Refused::TOKEN_TOO_OLD);
         let (after, if_absent) = match detail {
             Refused::TOKEN_TOO_OLD => (token, IfAbsent::SendAgainFrom(named)),
@@ -138,6 +145,32 @@ impl Machine {
         self.begin_lookup(slot, after, if_absent);
         if self.order.is_on {
             self.look_up_followers(slot);
+        }
+    }
+
+    /// Holds a request that is about to be sent to `server` and looks it up, if the ledger would only refuse its token.
+    /// Returns whether it has.
+    #[inline]
+    pub(super) fn look_up_if_late(&mut self, now: LocalTime, server: ServerId, slot: u32) -> bool {
+        let Some(token) = self.pool.get(slot).since.filter(|token| *token < self.lookups.forgotten) else {
+            return false;
+        };
+        let is_of_this_history =
+            self.before_loss.is_none() && self.pool.token(slot).is_none_or(|token| token.instance() == self.instance);
+        if self.order.is_on || !is_of_this_history || !self.auth.answers_lookups(server) {
+            return false;
+        }
+        self.dequeue(slot);
+        self.enqueue(slot, Queue::Held);
+        self.choose_first_server(now, server);
+        self.begin_lookup(slot, token, IfAbsent::SendNow);
+        true
+    }
+
+    fn choose_first_server(&mut self, now: LocalTime, server: ServerId) {
+        if self.lookups.open.is_empty() {
+            self.lookups.asked_in_vain = 0;
+            self.turn_to(now, server);
         }
     }
 
@@ -159,11 +192,14 @@ impl Machine {
         flight.lateness = Lateness::Sought;
         // If the request times out now, the servers have not said that nobody can tell.
         flight.last_refusal = None;
-        let data = if flight.data_len == 0 { &[] } else { self.pool.data(slot) };
-        let contents = Contents::of(Participants::new(self.pool.participants(slot)).iter(), data);
         self.lookups.begun += 1;
         let request = RequestNo::new(self.lookups.begun);
-        self.lookups.open.push_back(Lookup { slot, request, after, contents, if_absent, stage: Stage::Unsent });
+        self.lookups.open.push_back(Lookup { slot, request, after, contents: None, if_absent, stage: Stage::Unsent });
+    }
+
+    fn contents_of(&self, slot: u32) -> Contents {
+        let data = if self.pool.get(slot).data_len == 0 { &[] } else { self.pool.data(slot) };
+        Contents::of(Participants::new(self.pool.participants(slot)).iter(), data)
     }
 
     /// Ends the lookup of a request, if it has one.
@@ -186,6 +222,8 @@ impl Machine {
             if stage != Stage::Unsent {
                 continue;
             }
+            let contents = contents.unwrap_or_else(|| self.contents_of(slot));
+            self.lookups.open[index].contents = Some(contents);
             let landmark = self.landmark_for(slot);
             let flight = self.pool.get_mut(slot);
             if (Find { request, tx: flight.tx, contents, after, landmark, depth: flight.depth }).put(body).is_err() {
@@ -257,7 +295,7 @@ impl Machine {
             ToClient::Answer(view) if view.head().instance == self.instance => {
                 self.on_unusual(now, server, slot, view, sink);
             }
-            ToClient::Absent(absent) => self.on_absent(&lookup, absent.through),
+            ToClient::Absent(absent) => self.on_absent(server, &lookup, absent.through),
             ToClient::Refused(refused) => self.on_lookup_refused(now, server, slot, refused, sink),
             _ => {}
         }
@@ -283,7 +321,7 @@ impl Machine {
         self.order.due = self.order.is_on.then_some(now);
     }
 
-    fn on_absent(&mut self, lookup: &Lookup, through: Landmark) {
+    fn on_absent(&mut self, server: ServerId, lookup: &Lookup, through: Landmark) {
         let slot = lookup.slot;
         if self.before_loss.is_some() || self.pool.get(slot).has_new_landmark {
             // The server has not checked what the client has learnt of the order's history since it has asked.
@@ -299,7 +337,7 @@ impl Machine {
                 flight.settle_all_attempts();
                 flight.is_unsure = has_skipped;
             }
-            IfAbsent::SendInTurn => {}
+            IfAbsent::SendInTurn | IfAbsent::SendNow => {}
             IfAbsent::GiveUpFrom(place) if through.order >= place => return self.note_unknown(slot),
             IfAbsent::SendAgainFrom(_) | IfAbsent::GiveUpFrom(_) => return,
         }
@@ -311,7 +349,9 @@ impl Machine {
                 self.pool.set_token(slot, RetryToken::new(self.instance, through.order).knowing(through));
             }
         }
-        if !self.order.is_on {
+        if lookup.if_absent == IfAbsent::SendNow {
+            self.resend(slot, server);
+        } else if !self.order.is_on {
             // Its session remembers the refusal of its present number.
             self.renumber(slot);
         }

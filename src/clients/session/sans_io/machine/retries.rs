@@ -369,7 +369,9 @@ impl Machine {
         for level in (0..REFUSED_LEVELS).rev() {
             while let Some(slot) = self.refused[level].first().filter(|slot| self.pool.get(*slot).expires <= now) {
                 let Some(server) = self.target_after_refusal(slot, now) else { return };
-                self.resend(slot, server);
+                if !self.look_up_if_late(now, server, slot) {
+                    self.resend(slot, server);
+                }
             }
         }
     }

@@ -50,6 +50,31 @@ fn s360_an_outbox_is_sent_again_without_a_timeout() {
     passes(Setup::of(&[AMPLE; 3]), repeat_an_outbox);
 }
 
+/// Half of the outbox has places, which have left the ledger. On a busy cluster, a refusal for each request would take
+/// as much capacity as the requests themselves.
+#[test]
+fn an_old_outbox_is_refused_only_once() {
+    passes(Setup::of(&[AMPLE; 3]), |cluster| {
+        let token = cluster.token();
+        let outbox = [(); 20].map(|()| cluster.new_tx());
+        for tx in &outbox[..10] {
+            cluster.attempt(*tx, DATA, Some(token)).result.unwrap();
+        }
+        cluster.send(100);
+        cluster.arrived.clear();
+        cluster.call(move |connector| {
+            let mut client = connector.connect(Options::default()).unwrap();
+            for (tx, order) in outbox.into_iter().zip((1..=10).chain(111..)) {
+                assert_eq!(client.send_with(token, tx, &[PARTICIPANT], DATA).unwrap().order.get(), order);
+            }
+        });
+        let is_refusal = |reply: &ToClient<'_>| matches!(reply, ToClient::Refused(_));
+        let refusals = cluster.arrived.iter().filter(|datagram| datagram.tells(is_refusal)).count();
+        hold!(refusals == 1, "R-LATE", "there were {refusals} refusals");
+        Ok(())
+    });
+}
+
 /// The first attempt is lost, so the client holds all but the oldest request, and lets them go in several rounds. The
 /// program has submitted them all by then, so no submission can begin a probe.
 #[test]

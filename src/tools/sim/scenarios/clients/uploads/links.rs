@@ -196,6 +196,29 @@ fn a_deaf_server_causes_no_second_upload() {
     });
 }
 
+/// Requests that the server has admitted just before it went deaf keep its window full for good.
+#[test]
+fn a_server_without_a_quorum_sends_an_upload_away() {
+    passes(THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(A, _)));
+        let admitted = cluster.begin_burst(4, 48 * DATA_MAX);
+        cluster.run(SECOND);
+        cluster.arrived.clear();
+        let late = cluster.begin_uploads(1, 48 * DATA_MAX);
+        cluster.run(200 * MS);
+        let is_told = |reason| {
+            let is_refusal = |reply: &ToClient<'_>| matches!(reply, ToClient::Refused(it) if it.reason == reason);
+            cluster.arrived.iter().any(|datagram| datagram.tells(is_refusal))
+        };
+        let told = [Refusal::NoQuorum, Refusal::Overloaded].map(is_told);
+        cluster.heal();
+        cluster.finish([&admitted, &late]);
+        hold!(told == [true, false], "R-UPLOAD-EARLY", "refused as no_quorum and as overloaded: {told:?}");
+        Ok(())
+    });
+}
+
 /// One piece at a time would take 45 round trips.
 #[test]
 fn a_long_transaction_is_read_in_batches_of_pieces() {
