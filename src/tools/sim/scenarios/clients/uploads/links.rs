@@ -203,7 +203,7 @@ fn a_server_without_a_quorum_sends_an_upload_away() {
         cluster.turn_long_data_on();
         cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(A, _)));
         let admitted = cluster.begin_burst(4, 48 * DATA_MAX);
-        cluster.run(SECOND);
+        cluster.run(5 * SECOND);
         cluster.arrived.clear();
         let late = cluster.begin_uploads(1, 48 * DATA_MAX);
         cluster.run(200 * MS);
