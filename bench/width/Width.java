@@ -63,7 +63,7 @@ public class Width {
         long began = System.nanoTime(), cpu = cpu(), count = 0;
         do {
             try (var feed = Subscription.open(config, participant, Position.START)) {
-                for (int got = 0; got < stored && System.nanoTime() < end; ) {
+                for (int got = 0; got < stored && System.nanoTime() < end;) {
                     for (Transaction tx : feed.nextBatch(1000, WAIT)) {
                         got++;
                         count += Integer.signum(tx.data().length);
