@@ -1,23 +1,24 @@
 //! R-FILTER: a Bloom filter of the ids and the participants of a closed file. With these, a search opens only the files
 //! that may have what it looks for.
 //!
+//! **Why split blocks.** A search asks thousands of filters. Each answer takes one cache line and no branch, so the
+//! processor fetches many of them at once.
 //! **Invariant**: a filter is made from all of a file's index, after that has passed its checksums. So it never hides a
 //! transaction. A file without a filter is simply opened.
 //! **Limits**: [`FILTERS_BYTES`] for all filters, which go to the newest files.
 //! **Not here**: when filters are made and dropped (`store::upkeep`).
 
-use fastbloom::BloomFilter;
 use ordain_types::NodeId;
+use sbbf_rs_safe::Filter as BloomFilter;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::files::{Fault, Files};
 use crate::segment::Segment;
 
-/// The most memory of all filters. It is enough for 11 million transactions.
-pub(crate) const FILTERS_BYTES: usize = 32 << 20;
-/// With these two, a search opens one in about 25,000 files in vain.
-const BYTES_PER_KEY: usize = 3;
-const HASHES: u32 = 8;
+/// The most memory of all filters. It is enough for 12 million transactions.
+pub(crate) const FILTERS_BYTES: usize = 48 << 20;
+/// With so many, a search opens one in about 25,000 files in vain.
+const BITS_PER_KEY: usize = 32;
 
 /// What is known of a closed file's contents without opening it.
 #[derive(Debug, Default)]
@@ -54,12 +55,11 @@ impl Filter {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        if let Self::Ready(filter) = self { filter.num_bits() / 8 } else { 0 }
+        if let Self::Ready(filter) = self { filter.as_bytes().len() } else { 0 }
     }
 
     pub(crate) fn of<F: Files>(segment: &mut Segment<'_, F>) -> Result<Self, Fault> {
-        let bits = 8 * BYTES_PER_KEY * segment.key_count();
-        let mut filter = BloomFilter::with_num_bits(bits.max(64)).seed(&0).hashes(HASHES);
+        let mut filter = BloomFilter::new(BITS_PER_KEY, segment.key_count());
         segment.each_id_hash(|hash| _ = filter.insert_hash(Key::of_id(hash).0))?;
         segment.each_participant(|id| _ = filter.insert_hash(Key::of_participant(id).0))?;
         Ok(Self::Ready(filter))

@@ -65,8 +65,8 @@ fn a_search_opens_only_the_files_that_may_have_its_id_or_its_participant() {
 
 #[test]
 fn files_that_are_too_old_for_the_memory_of_the_filters_are_opened() {
-    // A filter of these files has 40 bytes, so the newest 99 get one.
-    let (files, mut server) = many_files(100 * 40);
+    // A filter of these files has 64 bytes, so the newest 99 get one.
+    let (files, mut server) = many_files(100 * 64);
     for ask in by_id(3_000) {
         let (found, reads) = search(&files, &mut server, ask);
         assert!(found == [3_000] && reads > 200, "{found:?} in {reads} reads");

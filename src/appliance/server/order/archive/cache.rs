@@ -174,7 +174,16 @@ impl Cache {
     /// Whether only an archive can have the first transaction of a lookup.
     #[inline]
     pub(crate) fn is_concerned(&self, ledger: &Ledger, lookup: Lookup) -> bool {
-        (self.access.may_any_be_on() || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
+        (self.access.may_any_be_on() || ledger.has_archive_format()) && self.is_past_retention(ledger, lookup)
+    }
+
+    /// The ledger has to walk back through a participant's sequence to tell. A chunk can spare each page that walk.
+    fn is_past_retention(&self, ledger: &Ledger, lookup: Lookup) -> bool {
+        let had_left =
+            |at: Position| self.slots.iter().any(|slot| slot.has(at) && at.number < slot.ledger_first_at_send);
+        let is_known = Position::of(lookup).is_some_and(|at| at.participant.is_some() && had_left(at));
+        debug_assert!(!is_known || ledger.is_past_retention(lookup), "nothing returns to the ledger");
+        is_known || ledger.is_past_retention(lookup)
     }
 
     /// Like [`Ledger::read_encoded`], but goes on into the archive. What the page skips is gone.
