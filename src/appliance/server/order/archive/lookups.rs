@@ -178,13 +178,6 @@ impl Out {
             }
         }
         let ledger = replica.ledger();
-        // The ledger would answer the request itself from this record, whatever the archive has or lacks. If it is of
-        // another transaction, the search must not skip the numbers before it.
-        if let Some(order) = ledger.by_tx(lookup.find.tx)
-            && self.compare_record(ledger, order, &mut { *lookup }) == Progress::Answered
-        {
-            return Progress::Answered;
-        }
         match lookup.search.next_step(ledger) {
             Step::InLedger(order) => self.compare_record(ledger, order, lookup),
             Step::InArchive(after) => self.search_archive(ledger, cache, after, lookup, replica.mutation()),
@@ -206,7 +199,7 @@ impl Out {
         let progress = match found {
             Err(Unread::Pending) => return Progress::Waits,
             Err(Unread::Elsewhere) => return self.refuse_lookup(lookup, Refusal::NotMember, Refused::ARCHIVE_GAP),
-            Ok(cache::Search::Gone) => return self.tell_verdict(ledger, lookup.search.verdict_at_gone(), lookup),
+            Ok(cache::Search::Gone) => return self.settle_across_gone(ledger, lookup),
             Ok(cache::Search::Absent { through }) => {
                 lookup.search.pass_absent(through);
                 Progress::Advanced
@@ -224,6 +217,17 @@ impl Out {
             cache.forget(tx);
         }
         progress
+    }
+
+    /// Transactions that the search needs are gone. Only a record in the ledger can still settle it.
+    fn settle_across_gone(&mut self, ledger: &Ledger, lookup: &mut Lookup) -> Progress {
+        // A record in the ledger may lie far ahead, so the verdict must be taken before the search passes it.
+        let verdict = lookup.search.verdict_at_gone();
+        let in_ledger = ledger.by_tx(lookup.find.tx);
+        match in_ledger.map(|order| self.compare_record(ledger, order, lookup)) {
+            Some(Progress::Answered) => Progress::Answered,
+            _ => self.tell_verdict(ledger, verdict, lookup),
+        }
     }
 
     fn compare_record(&mut self, ledger: &Ledger, order: OrderNo, lookup: &mut Lookup) -> Progress {

@@ -43,7 +43,8 @@ enum IfAbsent {
     SendAgainFrom(OrderNo),
     /// It is behind a refused request, and was not refused itself.
     SendInTurn,
-    /// It was not refused itself, and so keeps its number.
+    /// It was not refused itself, and so keeps its number. It is also sent if the lookup settles nothing, because the
+    /// ledger may know more.
     SendNow,
     /// A later token would not remove the refusal's cause. A server that has not reached this number only lags.
     GiveUpFrom(OrderNo),
@@ -268,10 +269,18 @@ impl Machine {
                 }
                 lookups.is_pausing = true;
                 lookups.moves_on_at = now.plus(PAUSE);
-                return;
+                return self.leave_to_ledger();
             }
         }
         self.turn_to(now, next(self.lookups.server, self.config.servers));
+    }
+
+    /// Sends the requests that the ledger has not refused yet, since no server has answered their lookups.
+    fn leave_to_ledger(&mut self) {
+        let unrefused = self.lookups.open.iter().filter(|lookup| lookup.if_absent == IfAbsent::SendNow);
+        for slot in Vec::from_iter(unrefused.map(|lookup| lookup.slot)) {
+            self.resend(slot, self.first_healthy(self.pool.get(slot).asked));
+        }
     }
 
     /// Handles a reply to a FIND. It counts from any server, even from one that the client has turned away from.
@@ -291,7 +300,11 @@ impl Machine {
         };
         let Some(&lookup) = self.lookups.open.iter().find(|lookup| lookup.request == request) else { return };
         let slot = lookup.slot;
+        let is_ahead_of_ledger = lookup.if_absent == IfAbsent::SendNow;
         match reply {
+            ToClient::Refused(_) if is_ahead_of_ledger => self.resend(slot, server),
+            // If the id has two places, the ledger may be about to tell an earlier attempt the other one.
+            ToClient::Answer(_) if is_ahead_of_ledger && !self.pool.get(slot).is_nowhere() => self.resend(slot, server),
             ToClient::Answer(view) if view.head().instance == self.instance => {
                 self.on_unusual(now, server, slot, view, sink);
             }

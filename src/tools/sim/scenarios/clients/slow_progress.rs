@@ -75,6 +75,29 @@ fn an_old_outbox_is_refused_only_once() {
     });
 }
 
+/// The client has learnt that its token is too old. That must not cost it a place that the ledger still has.
+#[test]
+fn an_old_token_finds_a_recent_place_while_the_archive_stalls() {
+    passes(Setup::of(&[AMPLE]), |cluster| {
+        let token = cluster.token();
+        let [old, recent] = [(); 2].map(|()| cluster.new_tx());
+        cluster.attempt(old, DATA, Some(token)).result.unwrap();
+        cluster.send(100);
+        cluster.attempt(recent, DATA, None).result.unwrap();
+        let sender = cluster.spawn(move |connector| {
+            let mut client = connector.connect(Options::default()).unwrap();
+            client.send_with(token, old, &[PARTICIPANT], DATA).unwrap();
+            poll::pause(Span::millis(500)).unwrap();
+            client.send_with(token, recent, &[PARTICIPANT], DATA).map(|place| place.order.get())
+        });
+        cluster.run(250 * MS);
+        cluster.machines[A].is_disk_stalled = true;
+        let place = cluster.join(&sender);
+        hold!(matches!(place, Ok(102)), "R-LATE", "the retry ends with {place:?}");
+        Ok(())
+    });
+}
+
 /// The first attempt is lost, so the client holds all but the oldest request, and lets them go in several rounds. The
 /// program has submitted them all by then, so no submission can begin a probe.
 #[test]
