@@ -201,9 +201,9 @@ impl<F: Files> Worker<F> {
     fn search_one_slice(&mut self, wake: &dyn Fn()) {
         self.has_just_searched = true;
         let mut files_left = SLICE_FILES;
-        while files_left > 0 {
-            let Some(Read { mut chunk, walk }) = self.searches.pop_front() else { return };
-            match self.store.read_within(&mut chunk, walk, &mut files_left) {
+        for sifted_before in self.store.sift(self.searches.iter().map(|search| search.chunk.ask)) {
+            let Some(Read { mut chunk, walk }) = self.searches.pop_front_if(|_| files_left > 0) else { return };
+            match self.store.read_within(&mut chunk, walk, sifted_before, &mut files_left) {
                 None => self.give_back(Job::Read(chunk), wake),
                 walk => self.searches.push_back(Read { chunk, walk }),
             }

@@ -54,6 +54,8 @@ pub(crate) struct Walk {
     skipped_before: u64,
     /// Walking back: the oldest number of the sequence so far, and where its file begins.
     oldest: Option<Hint>,
+    /// What [`Store::sift`] has found for this slice.
+    sifted_before: u64,
 }
 
 /// What follows the look into one file.
@@ -150,7 +152,35 @@ impl<F: Files> Store<F> {
     /// Does one slice of a read. Returns the walk if it needs another.
     pub(crate) fn read(&mut self, chunk: &mut Chunk, walk: Option<Walk>) -> Option<Walk> {
         let mut files_left = SLICE_FILES;
-        self.read_within(chunk, walk, &mut files_left)
+        self.read_within(chunk, walk, 0, &mut files_left)
+    }
+
+    /// Asks the filters about several searches in one pass, since fetching a filter from memory costs more than asking
+    /// it. Returns for each search the order number before which no file has its id. That holds until a file is added.
+    pub(crate) fn sift(&self, searches: impl Iterator<Item = Ask>) -> Vec<u64> {
+        let mut sifted = Vec::new();
+        let mut open = Vec::new();
+        for (index, ask) in searches.enumerate() {
+            sifted.push(0);
+            if let (Lookup::Tx(tx), Some(after)) = (ask.lookup, ask.after) {
+                open.push((index, after.get(), format::hasher_of(tx)));
+            }
+        }
+        let Some(earliest) = open.iter().map(|(_, after, _)| *after).min() else { return sifted };
+        let in_use = &self.history.in_use;
+        for file in &in_use[in_use.seek(earliest)..] {
+            open.retain(|(index, after, hash_in)| {
+                let is_clear = file.extent.last <= *after || file.filter.excludes(Key::of_id(hash_in(file.name.salt)));
+                if is_clear {
+                    sifted[*index] = file.extent.last + 1;
+                }
+                is_clear
+            });
+            if open.is_empty() {
+                break;
+            }
+        }
+        sifted
     }
 
     /// Goes on with a read, and counts `files_left` down for each file. Returns the walk if those were not enough.
@@ -158,10 +188,12 @@ impl<F: Files> Store<F> {
         &mut self,
         chunk: &mut Chunk,
         walk: Option<Walk>,
+        sifted_before: u64,
         files_left: &mut usize,
     ) -> Option<Walk> {
         // What it has read so far may be from a file that was withdrawn since.
         let mut walk = walk.filter(|walk| walk.feed_id == self.feed_id).unwrap_or_else(|| self.begin_walk(chunk));
+        walk.sifted_before = sifted_before;
         while *files_left > 0 {
             *files_left -= 1;
             match self.attempt(|store| store.step(chunk, &mut walk)) {
@@ -213,6 +245,7 @@ impl<F: Files> Store<F> {
             skipped_after: if direction == Direction::Forward { position.saturating_sub(1) } else { 0 },
             skipped_before: chunk.retained_from.get(),
             oldest: None,
+            sifted_before: 0,
         }
     }
 
@@ -407,14 +440,19 @@ impl<F: Files> Store<F> {
         let in_use = &self.history.in_use;
         let hash_in = format::hasher_of(tx);
         let held = in_use.numbers().range_of(file.first).expect("a file in use has its numbers");
-        let lacks_id = |other: &&FileInUse| {
-            let first = other.extent.first;
-            let is_reached = held.contains(&first) && walk.readable.contains(&first);
-            is_reached && other.filter.excludes(Key::of_id(hash_in(other.name.salt)))
-        };
+        let is_reached =
+            |other: &FileInUse| held.contains(&other.extent.first) && walk.readable.contains(&other.extent.first);
+        let lacks_id =
+            |other: &&FileInUse| is_reached(other) && other.filter.excludes(Key::of_id(hash_in(other.name.salt)));
+        if !is_reached(&in_use[file.index]) {
+            return None;
+        }
         Some(match walk.direction {
             Direction::Forward => {
-                let last = in_use[file.index..].iter().take_while(lacks_id).last()?;
+                let ahead = &in_use[file.index..];
+                let sifted = ahead.partition_point(|other| other.extent.last < walk.sifted_before && is_reached(other));
+                let passed = sifted + ahead[sifted..].iter().take_while(lacks_id).count();
+                let last = ahead[..passed].last()?;
                 last.extent.last.min(*walk.readable.end()) + 1
             }
             Direction::Back => in_use[..=file.index].iter().rev().take_while(lacks_id).last()?.extent.first - 1,

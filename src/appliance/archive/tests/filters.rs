@@ -75,3 +75,22 @@ fn files_that_are_too_old_for_the_memory_of_the_filters_are_opened() {
     let (found, reads) = search(&files, &mut server, backwards);
     assert!(found.len() == 1 && reads < 30, "{found:?} in {reads} reads");
 }
+
+#[test]
+fn one_pass_serves_several_searches() {
+    let (_files, mut server) = many_files(crate::filter::FILTERS_BYTES);
+    // Each is the number with the id, and the number after which the search begins.
+    let searches = [(5, 0), (3_005, 0), (3_005, 3_004), (3_005, 3_005), (3_005, 3_010), (LAST, 17), (LAST + 1, 0)];
+    let asks = searches.map(|(order, after)| Ask { after: Some(OrderNo::new(after)), ..by_id(order)[0] });
+    let sifted = server.store.sift(asks.into_iter());
+    assert_eq!(sifted[..4], [0, 3_001, 3_001, 3_001]);
+    for ((ask, sifted_before), (order, after)) in asks.into_iter().zip(sifted).zip(searches) {
+        let mut chunk = Chunk::new(0);
+        chunk.ask = ask;
+        chunk.retained_from = OrderNo::new(LAST + 1);
+        assert!(server.store.read_within(&mut chunk, None, sifted_before, &mut 8).is_none(), "{ask:?}");
+        let found = TransactionView::split(&chunk.bytes).unwrap().map(|(transaction, _)| transaction.order.get());
+        assert_eq!(found, (after + 1..=LAST).contains(&order).then_some(order), "{ask:?}");
+        assert_eq!(chunk.found.presence, Presence::Held, "{ask:?}");
+    }
+}
