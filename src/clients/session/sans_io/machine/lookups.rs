@@ -45,7 +45,7 @@ enum IfAbsent {
     SendInTurn,
     /// It was not refused itself, and so keeps its number. It is also sent if the lookup settles nothing, because the
     /// ledger may know more.
-    SendNow,
+    SendTo(ServerId),
     /// A later token would not remove the refusal's cause. A server that has not reached this number only lags.
     GiveUpFrom(OrderNo),
 }
@@ -164,7 +164,7 @@ impl Machine {
         self.dequeue(slot);
         self.enqueue(slot, Queue::Held);
         self.choose_first_server(now, server);
-        self.begin_lookup(slot, token, IfAbsent::SendNow);
+        self.begin_lookup(slot, token, IfAbsent::SendTo(server));
         true
     }
 
@@ -277,9 +277,20 @@ impl Machine {
 
     /// Sends the requests that the ledger has not refused yet, since no server has answered their lookups.
     fn leave_to_ledger(&mut self) {
-        let unrefused = self.lookups.open.iter().filter(|lookup| lookup.if_absent == IfAbsent::SendNow);
-        for slot in Vec::from_iter(unrefused.map(|lookup| lookup.slot)) {
-            self.resend(slot, self.first_healthy(self.pool.get(slot).asked));
+        for lookup in self.lookups.open.clone() {
+            if let IfAbsent::SendTo(target) = lookup.if_absent {
+                self.resend(lookup.slot, target);
+            }
+        }
+    }
+
+    /// Whether a reply would end a request that the ledger has not refused, although the ledger might end it otherwise.
+    fn is_for_ledger_to_say(&self, slot: u32, reply: &ToClient<'_>) -> bool {
+        match reply {
+            ToClient::Refused(refused) => matches!(refused.reason, Refusal::WindowExceeded | Refusal::TxDiffers),
+            // If the id has two places, the ledger may be about to tell an earlier attempt the other one.
+            ToClient::Answer(_) => !self.pool.get(slot).is_nowhere(),
+            _ => false,
         }
     }
 
@@ -300,15 +311,16 @@ impl Machine {
         };
         let Some(&lookup) = self.lookups.open.iter().find(|lookup| lookup.request == request) else { return };
         let slot = lookup.slot;
-        let is_ahead_of_ledger = lookup.if_absent == IfAbsent::SendNow;
         match reply {
-            ToClient::Refused(_) if is_ahead_of_ledger => self.resend(slot, server),
-            // If the id has two places, the ledger may be about to tell an earlier attempt the other one.
-            ToClient::Answer(_) if is_ahead_of_ledger && !self.pool.get(slot).is_nowhere() => self.resend(slot, server),
+            _ if let IfAbsent::SendTo(target) = lookup.if_absent
+                && self.is_for_ledger_to_say(slot, reply) =>
+            {
+                self.resend(slot, target);
+            }
             ToClient::Answer(view) if view.head().instance == self.instance => {
                 self.on_unusual(now, server, slot, view, sink);
             }
-            ToClient::Absent(absent) => self.on_absent(server, &lookup, absent.through),
+            ToClient::Absent(absent) => self.on_absent(&lookup, absent.through),
             ToClient::Refused(refused) => self.on_lookup_refused(now, server, slot, refused, sink),
             _ => {}
         }
@@ -334,7 +346,7 @@ impl Machine {
         self.order.due = self.order.is_on.then_some(now);
     }
 
-    fn on_absent(&mut self, server: ServerId, lookup: &Lookup, through: Landmark) {
+    fn on_absent(&mut self, lookup: &Lookup, through: Landmark) {
         let slot = lookup.slot;
         if self.before_loss.is_some() || self.pool.get(slot).has_new_landmark {
             // The server has not checked what the client has learnt of the order's history since it has asked.
@@ -350,7 +362,7 @@ impl Machine {
                 flight.settle_all_attempts();
                 flight.is_unsure = has_skipped;
             }
-            IfAbsent::SendInTurn | IfAbsent::SendNow => {}
+            IfAbsent::SendInTurn | IfAbsent::SendTo(_) => {}
             IfAbsent::GiveUpFrom(place) if through.order >= place => return self.note_unknown(slot),
             IfAbsent::SendAgainFrom(_) | IfAbsent::GiveUpFrom(_) => return,
         }
@@ -362,8 +374,8 @@ impl Machine {
                 self.pool.set_token(slot, RetryToken::new(self.instance, through.order).knowing(through));
             }
         }
-        if lookup.if_absent == IfAbsent::SendNow {
-            self.resend(slot, server);
+        if let IfAbsent::SendTo(target) = lookup.if_absent {
+            self.resend(slot, target);
         } else if !self.order.is_on {
             // Its session remembers the refusal of its present number.
             self.renumber(slot);

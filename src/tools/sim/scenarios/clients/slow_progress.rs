@@ -15,6 +15,7 @@ use crate::scenarios::archives::passes;
 use crate::scenarios::testbed::users::{DATA, PARTICIPANT};
 use crate::scenarios::testbed::{AMPLE, SECOND, Setup, Testbed, id};
 use crate::script::A;
+use crate::world::datagrams::Endpoint;
 
 /// Repeats old transactions one by one, while another sender moves the order on. That takes about a third of a second,
 /// and no answer has a new number.
@@ -94,6 +95,35 @@ fn an_old_token_finds_a_recent_place_while_the_archive_stalls() {
         cluster.machines[A].is_disk_stalled = true;
         let place = cluster.join(&sender);
         hold!(matches!(place, Ok(102)), "R-LATE", "the retry ends with {place:?}");
+        Ok(())
+    });
+}
+
+/// A server that is cut off refuses both the requests and their lookups. That must not keep the requests there.
+#[test]
+fn retries_with_an_old_token_leave_a_server_that_is_cut_off() {
+    passes(Setup::of(&[AMPLE; 3]), |cluster| {
+        let token = cluster.token();
+        let old = cluster.new_tx();
+        cluster.attempt(old, DATA, Some(token)).result.unwrap();
+        cluster.send(100);
+        let outbox = [(); 40].map(|()| cluster.new_tx());
+        let sender = cluster.spawn(move |connector| {
+            let mut client = connector.connect(Options { timeout: Span::secs(3), ..Options::default() }).unwrap();
+            client.send_with(token, old, &[PARTICIPANT], DATA).unwrap();
+            poll::pause(Span::secs(4)).unwrap();
+            for tx in outbox {
+                let ask = Ask { tx, participants: &[PARTICIPANT], depth: 0, user: 0 };
+                while client.try_send_with(token, &ask, DATA).is_err() {
+                    client.poll(Span::millis(1)).unwrap();
+                }
+            }
+            client.drain(Span::secs(10)).iter().filter(|sent| sent.result.is_ok()).count()
+        });
+        cluster.run(250 * MS);
+        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(A, _)));
+        let ordered = cluster.join(&sender);
+        hold!(ordered == outbox.len(), "stuck", "{ordered} retries were ordered");
         Ok(())
     });
 }
