@@ -211,6 +211,12 @@ impl Reports {
         self.heard[server.index()].filter(|heard| self.now.since(heard.at) < CURRENT)
     }
 
+    /// The most entries that an archive has lately reported to have seen.
+    #[must_use]
+    pub fn most_seen(&self) -> u64 {
+        self.progress().map(|progress| progress.report.seen).max().unwrap_or(0)
+    }
+
     fn matching(&self, is_wanted: impl Fn(Report) -> bool) -> ServerSet {
         ServerSet::all(self.servers).filter(|server| self.current(server).is_some_and(|heard| is_wanted(heard.report)))
     }

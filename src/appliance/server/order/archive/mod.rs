@@ -116,6 +116,8 @@ pub(super) struct Archive {
     serving: [Serving; SERVERS_MAX],
     /// The last report that was sent.
     told: Option<Heard>,
+    /// Since when the ledger has stayed at so many entries, although a peer has reported more.
+    overtaken: Option<(LocalTime, u64)>,
     /// When the next poll is due, when the last was, and how many entries were delivered then.
     due: Due,
     polled_at: LocalTime,
@@ -145,6 +147,7 @@ impl Archive {
             backfill: Backfill::default(),
             serving: [Serving::default(); SERVERS_MAX],
             told: None,
+            overtaken: None,
             due: Due::default(),
             polled_at: LocalTime::default(),
             polled_entries: 0,
@@ -485,6 +488,7 @@ impl Archive {
         self.is_ledger_current = false;
         self.status = Status { counters: self.status.counters, ..Status::default() };
         self.peers.forget();
+        self.overtaken = None;
         if let Some(feed) = &mut out.feed {
             feed.pause();
         }

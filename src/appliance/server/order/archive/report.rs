@@ -167,11 +167,23 @@ impl Archive {
             }
         }
         self.told = Some(own);
+        if self.is_stuck(ledger.delivered(), now) {
+            return Due::with_slack(now.plus(REPORT_EVERY), slack);
+        }
         let messages = [ArchiveMessage::Report(own.report), ArchiveMessage::Holding(own.holding)];
         for peer in out.others.filter(|peer| Self::is_reported_to(replica, peer, now)) {
             Self::send_to_archive(replica, out, peer, &messages);
         }
         Due::with_slack(now.plus(REPORT_EVERY), slack)
+    }
+
+    /// Whether the peers have gone on, and this server has delivered nothing since. R-GONE: they wait until every archive
+    /// that reports has seen their barrier. So this one falls silent, as it would if it knew that it is excluded.
+    fn is_stuck(&mut self, delivered: u64, now: LocalTime) -> bool {
+        let is_overtaken = self.peers.most_seen() > delivered;
+        let earlier = self.overtaken.filter(|(_, entries)| *entries == delivered);
+        self.overtaken = earlier.or(is_overtaken.then_some((now, delivered)));
+        self.overtaken.is_some_and(|(since, _)| now.since(since) >= OUT_OF_TOUCH)
     }
 
     /// Whether a peer gets reports: it has lately heard this server. R-GONE: a peer waits without a limit

@@ -10,6 +10,7 @@ use ordain_types::{Fix, OrderNo, ParticipantSeq, Span};
 use ordain_wire::archive::{ArchiveMessage, Health};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::records::Lookup;
 
 use super::{needs_fix, passes};
@@ -325,6 +326,28 @@ fn a_deaf_server_holds_readers_up_no_longer_than_a_dead_one() {
         cluster.run(SECOND);
         let told = cluster.read(A, 30);
         hold!(told == Told::Gone, "R-GONE", "after ten minutes, a reader is still told {told:?}");
+        Ok(())
+    });
+}
+
+/// C gets only heartbeats and reports, as on a link that loses nearly everything. It learns neither of A's barrier nor
+/// that it was excluded.
+#[test]
+fn a_server_that_hears_but_cannot_follow_stops_reporting() {
+    passes(Setup::of(&[SHORT; 3]), |cluster| {
+        cluster.send(150);
+        cluster.run(SECOND);
+        cluster.lose(|datagram| {
+            let is_news =
+                |message| matches!(message, Ok(PeerMessage::Frame(_) | PeerMessage::Config(_) | PeerMessage::Gone(_)));
+            let has_news = messages(datagram.body()).any(is_news);
+            matches!(datagram.to, Endpoint::ForPeers(C, _)) && has_news
+        });
+        cluster.send(1);
+        cluster.run(3 * SECOND);
+        assert!(cluster.roles(C).is_member());
+        let told = cluster.read(A, 1);
+        hold!(told == Told::Gone, "R-GONE", "after three seconds, a reader is still told {told:?}");
         Ok(())
     });
 }
