@@ -22,7 +22,7 @@ END
 chmod +x "$work/stand-in"
 for program in "$work"/bin/{cargo,lintian} .ci/{book,fuzz,install,lint,programs,release,releases,targets} systemd/package.sh \
   src/bindings/{core,c,http,java,python}/check src/bindings/python/dist tests/{ci,container,release,systemd}/run.sh \
-  target/debug/{ordain,examples/postgres}; do
+  bench/width/run target/debug/{ordain,examples/postgres}; do
   mkdir -p "$(dirname "$program")"
   ln -s "$work/stand-in" "$program"
 done
