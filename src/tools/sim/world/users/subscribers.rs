@@ -28,6 +28,10 @@ pub(super) struct Subscriber {
     /// What this process has acknowledged, and what it was told is in force.
     acknowledged: u64,
     confirmed: u64,
+    /// How far this process or its cursor was at its start, and whether the cursor has passed that before the process's
+    /// first acknowledgement.
+    opened_at: u64,
+    was_overtaken: bool,
     server: Option<ServerId>,
 }
 
@@ -71,6 +75,8 @@ impl World {
             saved: Bookmark::START,
             acknowledged: 0,
             confirmed: 0,
+            opened_at: 0,
+            was_overtaken: false,
             server: None,
         };
         self.add_user("subscriber", Program::Subscriber(Box::new(subscriber)), at);
@@ -94,6 +100,9 @@ impl World {
         subscriber.feed = Some(feed.expect("the bookmark is its own"));
         subscriber.acknowledged = 0;
         subscriber.confirmed = 0;
+        let cursor = self.checks.model.data.cursors.get(&subscriber.cursor);
+        subscriber.opened_at = saved.position().seq.get().max(cursor.map_or(0, |cursor| cursor.acked));
+        subscriber.was_overtaken = false;
         subscriber.server = None;
     }
 
@@ -146,7 +155,8 @@ impl World {
                 let has_rival = self.users.programs().any(is_rival);
                 // An operator's acknowledgement also moves the cursor, and so does adding it again.
                 let was_moved_ahead = self.checks.told_acknowledged(id, subscriber.acknowledged + 1).is_ok();
-                hold!(has_rival || was_moved_ahead, "I22", "{subscriber:?} is told of a rival, but has none");
+                let has_cause = has_rival || was_moved_ahead || std::mem::take(&mut subscriber.was_overtaken);
+                hold!(has_cause, "I22", "{subscriber:?} is told of a rival, but has none");
             }
             Err(error) => hold!(false, "I21", "the subscriber {subscriber:?} is told: {error}"),
         }
@@ -195,6 +205,11 @@ impl World {
         }
         let may_have_cursor = subscriber.cursor != CursorId::unnamed(None);
         if may_have_cursor && (feed.is_ack_due() || (!batch.is_empty() && !self.is_unlucky(3))) {
+            if subscriber.acknowledged == 0 {
+                // A subscription reports that only once it acknowledges, and may have caught up by then.
+                let next = subscriber.opened_at + 1;
+                subscriber.was_overtaken = self.checks.told_acknowledged(subscriber.cursor, next).is_ok();
+            }
             let taken = process.host.run(|| feed.acknowledge(subscriber.saved));
             hold!(taken.is_ok(), "I22", "the bookmark of a batch cannot be acknowledged: {taken:?}");
             subscriber.acknowledged = seq;
