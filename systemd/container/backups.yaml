@@ -36,7 +36,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: ordain
-              image: registry.example/ordain:0.1.6
+              image: registry.example/ordain:0.2.0
               args: [backup, /backups, --keep, "14"]
               securityContext:
                 allowPrivilegeEscalation: false
@@ -87,7 +87,7 @@ spec:
                       statefulset.kubernetes.io/pod-name: ordain-1
           containers:
             - name: ordain
-              image: registry.example/ordain:0.1.6
+              image: registry.example/ordain:0.2.0
               args: [journal, copy, /var/lib/ordain/state-1/archive, /backups, --size, 80GiB]
               securityContext:
                 allowPrivilegeEscalation: false

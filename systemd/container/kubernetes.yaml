@@ -81,7 +81,7 @@ spec:
       containers:
         - name: ordain
           # Where you have pushed it.
-          image: registry.example/ordain:0.1.6
+          image: registry.example/ordain:0.2.0
           args: [serve, --id, $(SERVER_ID)]
           env:
             - name: SERVER_ID

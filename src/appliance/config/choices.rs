@@ -93,7 +93,7 @@ impl fmt::Display for Unchosen {
         )?;
         self.write_lines(f, |choice| choice.safe)?;
         f.write_str(
-            "\nFor an open cluster, which is what a file without these settings meant before release 0.1.6 (if the \
+            "\nFor an open cluster, which is what a file without these settings meant before release 0.2.0 (if the \
              cluster already has a journal, keep it on; the manual's page on security shows how to secure an open \
              cluster):",
         )?;

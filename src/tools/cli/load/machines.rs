@@ -40,7 +40,7 @@ impl Servers {
         }
         for (id, (_, description)) in (1..).zip(&self.0) {
             let problem = match description {
-                None => "did not describe itself. It was down or unreachable, or its release is older than 0.1.6",
+                None => "did not describe itself. It was down or unreachable, or its release is older than 0.2.0",
                 Some(description) if description.is_cut_off => "has more settings than fit into its reply",
                 Some(_) => continue,
             };
