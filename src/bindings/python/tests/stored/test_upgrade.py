@@ -1,10 +1,11 @@
-"""The latest release runs a bank until its replicas are killed, and today's package goes on from there."""
+"""The latest release runs a bank, and today's package goes on from there."""
 
 import contextlib
 import json
 import os
 import random
 import subprocess
+import sys
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +16,7 @@ import ordain
 import pytest
 import samples
 import shards_sample
+import upgrade_steps
 from harness import wait_for
 from killed_sample import Replicas
 
@@ -31,17 +33,27 @@ def released_python() -> str:
     return python
 
 
+def released_program() -> Path:
+    program = samples.TESTS.parent / "target/releases" / samples.releases_since("4dee3dd9")[-1]
+    assert program.exists(), "run .ci/releases"
+    return program
+
+
+@pytest.mark.parametrize("kind", ["production", "open"])
+def test_the_steps_of_the_manual_upgrade_a_running_bank(tmp_path: Path, kind: str) -> None:
+    script = [sys.executable, upgrade_steps.__file__, kind, str(released_program()), released_python()]
+    subprocess.run(["unshare", "--net", *script], cwd=tmp_path, env=killed_sample.environment(), check=True)
+
+
 @pytest.mark.parametrize("manner", killed_sample.MANNERS)
 @pytest.mark.parametrize("is_rolling", [False, True])
 def test_killed_replicas_of_the_latest_release_go_on_in_any_order(
     tmp_path: Path, manner: str, is_rolling: bool
 ) -> None:
     python = released_python()
-    program = samples.TESTS.parent / "target/releases" / samples.releases_since("4dee3dd9")[-1]
-    assert program.exists(), "run .ci/releases"
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    environment = killed_sample.environment() | {"ORDAIN": str(program)}
+    environment = killed_sample.environment() | {"ORDAIN": str(released_program())}
     subprocess.run([python, "-c", WRITER, tmp_path, manner, str(seed)], env=environment, check=True)
     killed_check.upgrade(tmp_path, manner, seed, python if is_rolling else None)
 
