@@ -130,39 +130,38 @@ readme_blocks() {
     /^```/ { inside = here && $0 == fence; next } inside' README.md
 }
 mapfile -t readme < <(readme_blocks sh)
-[ ${#readme[@]} = 6 ] || fail "the README has ${#readme[@]} commands for systemd, and this test runs 6"
+[ ${#readme[@]} = 8 ] || fail "the README has ${#readme[@]} commands for systemd, and this test runs 8"
 typed() { on "$1" bash -c "cd && $2" >"$work/typed-$1" 2>&1 || fail "host $1: $2: $(cat "$work/typed-$1")"; }
 new_hosts
-# The hosts have no checkout. So the first line runs here: its `cargo` gives PROGRAM, and its `dpkg` is each host's.
+# The hosts have no checkout. So the package is built here, with a `cargo` that gives PROGRAM, and copied to them.
 # shellcheck disable=SC2317,SC2329 # `eval` calls them.
 old=$(
   export CARGO_TARGET_DIR=$work/target program
   cargo() { [ "$*" = "build --profile dist --locked" ] && install -D "$program" "$CARGO_TARGET_DIR/dist/ordain"; }
   export -f cargo
-  dpkg() {
-    for host in 1 2 3; do
-      cp "$2" "$work/$host/root/root/" || return
-      typed "$host" "dpkg $1 $(basename "$2")"
-    done
-    echo "$2"
-  }
   eval "${readme[0]}"
 ) || fail "${readme[0]}"
-typed 1 "${readme[1]}"
+for host in 1 2 3; do
+  cp "$old" "$work/$host/root/root/"
+  typed $host "${readme[1]}"
+done
+typed 1 "${readme[2]}"
 etc=$work/1/root/etc/ordain
 for host in 2 3; do cp -p "$etc/ordain.toml" "$etc/cluster.key" "$work/$host/root/etc/ordain/"; done
 # Each `systemctl` returns when all three servers run.
 starts=()
 for host in 1 2 3; do
-  typed $host "${readme[2]//1/$host}" &
+  typed $host "${readme[3]//1/$host}" &
   starts+=($!)
 done
 for start in "${starts[@]}"; do wait "$start"; done
-verdict=$(readme_blocks text)
-has_verdict() { on 1 bash -c "${readme[3]}" | grep -F "$verdict"; }
+verdict=$(readme_blocks text | sed -n 1p)
+has_verdict() { on 1 bash -c "${readme[4]}" | grep -F "$verdict"; }
 until_true 60 "the status says '${verdict:?the README quotes none}'" has_verdict
-typed 1 "${readme[4]/--duration 30s/--duration 2s}"
-typed 1 "${readme[5]}"
+typed 1 "${readme[5]/--duration 30s/--duration 2s}"
+typed 1 "${readme[6]}"
+grep -q 'p99.* log$' "$work/typed-1" || fail "hist show prints no table: $(cat "$work/typed-1")"
+typed 1 "${readme[7]}"
 say "the README's commands install a cluster that orders"
 for host in 1 2 3; do
   kill -KILL "${leader[$host]}"

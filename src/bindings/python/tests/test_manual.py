@@ -34,14 +34,17 @@ case "${{0##*/}} $*" in
   "python3 -m venv venv") "{sys.executable}" -m venv --without-pip venv; ln -s "$0" venv/bin/pip ;;
   "pip install src/bindings/python")
     test -f "$2/pyproject.toml"; ln -s "{Path(ordain.__file__).parent}" "${{0%/bin/pip}}"/lib/python*/site-packages ;;
-  "pip install psycopg[binary] flask gunicorn aiohttp")
+  "pip install psycopg[binary] flask gunicorn")
     ln -s "{Path(sys.executable).parent}/gunicorn" "${{0%/pip}}"
     cd "${{0%/bin/pip}}"/lib/python*/site-packages; echo "{Path(pytest.__file__).parents[1]}" >tools.pth ;;
   *) echo "the test has no shim for: ${{0##*/}} $*" >&2; exit 127 ;;
 esac
 """
 
-INSTALLATION = r"(dpkg -i|ordain (init|new-instance|status|load|hist plot)|orders transactions normally:)\s.*"
+INSTALLATION = (
+    r"systemd/package.sh\s*"
+    r"|(dpkg -i|ordain (init|new-instance|status|load|hist (show|plot))|orders transactions normally:| *answered)\s.*"
+)
 # What is tested outside this file: a page, a pattern for its code, the file that tests it, and the words that do so.
 ELSEWHERE = [
     (README, INSTALLATION, "tests/systemd/run.sh", "## Install and load-test"),
@@ -219,8 +222,15 @@ def test_the_quickstart(shell, code):
     until(lambda: not shell.run("jobs -r"))
 
 
-WEB_FILES = ["replica.py", "orders.py", "api.py", "api_asyncio.py"]
-WEB_STEPS = ["ordain dev", "pip install", "python replica", "gunicorn", "python api", "ordain call", "createdb"]
+WEB_FILES = ["replica.py", "orders.py", "api.py"]
+WEB_STEPS = ["ordain dev", "pip install", "python replica", "gunicorn", "ordain call", "createdb"]
+# The page only points to this second API. It calls the same replicas, so it recognizes the first one's purchase.
+START_ASYNCIO_API = """\
+cp src/bindings/python/tests/web/api_asyncio.py .
+python api_asyncio.py &
+http 127.0.0.1:8001/orders/shop -H 'Idempotency-Key: first' -d '5 apples'      # prints: {"number": 1}
+http 127.0.0.1:8001/orders/shop -H 'Idempotency-Key: second' -d '3 pears'      # prints: {"number": 2}
+"""
 
 
 @claims(WEB, *WEB_STEPS, *(f"# {name}" for name in WEB_FILES))
@@ -237,7 +247,7 @@ def test_the_web_service_stores_each_order_once_and_no_read_is_stale(shell, code
         shell.install()
         shell.run(f"{dev} &")
         shell.paste_export()
-        shell.run("".join(start))
+        shell.run("".join(start) + START_ASYNCIO_API)
         assert customers.statuses(None, b"no key") == [400, 400]
         assert customers.statuses("first", b"6 apples") == [422, 422]
 
