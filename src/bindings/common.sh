@@ -38,7 +38,7 @@ nth_program() {
 }
 
 # Writes the first program of a language in the manual to an empty folder, as a reader would.
-# It must be the example that `ordain dev` prints, and short.
+# It must be the same as the file in examples/, and short.
 copy_from_manual() {
   local language=$1 name=$2
   mkdir -p "$scratch/reader"

@@ -28,10 +28,8 @@ const CHECK_EXAMPLE: &str = "Examples:
   ordain config check --id 2
 
 The command checks this host's addresses, memory, ports, disk space, journal, archive directory and permissions. It \
-also checks that the number of servers in the file has not changed. It is safe to run while the server is running, and \
-exits with the same status as `serve` would. If none of the servers is configured for this host, the command checks \
-only the file, and prints a warning. It does not check the resource limits of a systemd unit, or whether AF_XDP can be \
-attached.";
+does not check the resource limits of a systemd unit, or whether AF_XDP can be attached. It is safe to run while the \
+server is running, and exits with the same status as `serve` would.";
 const SHOW_EXAMPLES: &str = "Examples:
   ordain config show d/ordain.toml
   ordain config show d/ordain.toml --set ledger.profile=laptop --json";

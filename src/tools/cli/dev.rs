@@ -35,8 +35,8 @@ removes its files, so every run starts with an empty cluster and a new key. A se
 The command also runs an HTTP gateway on port 7080. If that port is in use, or if you pass --json, the gateway picks \
 a free port.
 
-The cluster has a 256 MiB archive, and capacity for 300 services. To check the cluster, run `ordain status` with the \
-printed --config path.
+The cluster has a 256 MiB archive, and capacity for 300 services. docs/develop/languages.md has first programs in \
+Python, Java and C, and docs/develop/http.md shows how to use the gateway.
 
 In a test fixture, pass --json --exit-with-stdin, read one line of output, and close standard input when the test \
 ends.";
@@ -51,15 +51,6 @@ const SETTINGS: [(&str, &str); 4] = [
 ];
 /// How often it looks for signals and for servers that have ended.
 const LOOK_EVERY: Span = Span::millis(50);
-/// For each language: how to run its program, and the program.
-const SNIPPETS: [(&str, &str); 3] = [
-    ("Python: python hello.py", include_str!("../../bindings/python/examples/hello.py")),
-    ("Java: java -cp ordain.jar Hello.java", include_str!("../../bindings/java/examples/Hello.java")),
-    (
-        "C: cc hello.c $(pkg-config --cflags --libs ordain) && ./a.out",
-        include_str!("../../bindings/c/examples/hello.c"),
-    ),
-];
 
 /// What `ordain dev` takes.
 #[derive(Debug, clap::Args)]
@@ -207,28 +198,14 @@ fn in_quotes(path: &Path) -> String {
     if word.contains('\'') { word } else { format!("'{word}'") }
 }
 
-/// Commands that order a transaction, and read it back.
-fn curl_commands(ready: &Ready) -> String {
-    let url = &ready.gateway;
-    let secret_file = in_quotes(&ready.secret_file);
-    format!(
-        r#"auth="Authorization: Bearer $(cat {secret_file})"
-id=$(curl -sS -H "$auth" {url}/v1/new-id)
-curl -sS -H "$auth" -H "Idempotency-Key: $id" '{url}/v1/send?participants=7' --data-binary hello
-curl -sS -H "$auth" {url}/v1/read --data '{{"participant": 7}}'
-"#
-    )
-}
-
 fn text(ready: &Ready) -> String {
-    let snippets = SNIPPETS.map(|(how, program)| format!("--- {how}\n{program}\n")).concat();
+    let gateway = &ready.gateway;
     let servers = ready.servers.join(",");
     let key = in_quotes(&ready.key);
     let config = in_quotes(&ready.config);
-    let curl = curl_commands(ready);
     format!(
-        "{snippets}--- HTTP, from any language: order a transaction, and read it back\n{curl}\n\
-         --- The cluster is ready, and runs until Ctrl-C. In another shell, run:\n\
+        "The cluster is ready, and runs until Ctrl-C. Its HTTP gateway is at {gateway}\n\
+         To order a transaction and check the cluster, run this in another shell:\n\n\
          export ORDAIN_SERVERS={servers} ORDAIN_KEY={key}\n\
          ordain order --config {config} --participants 12 --data hello\n\
          ordain status --config {config}\n"

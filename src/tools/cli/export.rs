@@ -25,17 +25,9 @@ pub(super) const HELP: &str = "Examples:
   ordain journal export d/archive-1 --json > order.jsonl
   ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      # shows which source is the newest
 
-If the sources are journals or backups, the command exports only the newest source. It prints the transactions in the \
-format of `ordain query stream`, and then the registered participants in the format of `ordain participant list \
---votes`. A journal or backup holds only recent transactions, plus any older ones that a registered participant has \
-not acknowledged. If a journal is damaged, the command reads from the newest intact checkpoint until it reaches the \
-damage.
-
-If the sources are archives, the command prints every transaction, including those that a restore discarded. If the \
-cluster has been restored, the command prints the history of each instance id separately. It warns about order numbers \
-that are missing from all the archives.
-
-Read errors and a summary of each source go to standard error.
+If the sources are journals or backups, the command exports only the newest source, which may hold only recent \
+transactions. If the sources are archives, it prints every transaction, including those that a restore discarded. \
+docs/reference/commands.md describes the output.
 
 Exit status: 0 success; 1 a problem with the data; 2 usage error or unreadable file; 77 permission denied. Status 1 \
 means that a source is damaged, order numbers are missing, the files come from two different histories, or no source \

@@ -22,12 +22,9 @@ const EXAMPLES: &str = "Examples:
   ordain gateway --config d/ordain.toml --key shop.key --secret-file shop.secret
   ordain gateway --servers db-1,db-2,db-3 --key shop.key --secret-file shop.secret --listen 127.0.0.1:8000
 
-The gateway sends every request as the client that --key identifies, so give each application its own gateway. \
-Gateways are stateless, so you can run several for the same client behind one load balancer. A gateway describes its \
-routes at /openapi.json, and also serves /live, /ready and /metrics.
-
-Unless you pass --instance, the gateway keeps working after the cluster is restored or reinitialized. On SIGTERM, the \
-gateway finishes the requests in progress. Reads that are waiting for new transactions return early.";
+The gateway sends every request as the client that --key identifies, so give each application its own gateway. A \
+gateway describes its routes at /openapi.json. docs/develop/http.md explains how to use it, and how to run it in \
+production.";
 
 /// Where a gateway listens by default.
 pub(crate) const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), PORT);

@@ -21,21 +21,17 @@ use crate::out::table::Table;
 use crate::{export, out};
 
 const EXAMPLES: &str = "Examples:
+  ordain journal check monday.backup
+  ordain journal export d/archive-1 --json > order.jsonl
+  ordain journal copy d/archive-1 /mnt/copies";
+
+const CHECK: &str = "Examples:
   ordain journal check d/state-1
   ordain journal check d/archive-1
   ordain journal check /var/lib/ordain/journal --json
 
-A journal is reported as damaged if it has lost data that was already synced. A torn tail (a final write that a crash \
-interrupted) is not damage, because that write was never synced.
-
-To detect an outdated copy of a journal, `check` needs the `lineage` file in the server's state directory, which \
-records the journal that the server used last. Without that file, an outdated copy is reported as intact.
-
-For a backup, `check` verifies every byte, and that the file has every transaction that its registered readers still \
-need.
-
-For an archive, `check` verifies every byte. It also verifies that no order number is missing, and that the files do \
-not contain conflicting histories.
+A journal is reported as damaged if it has lost data that was already synced. docs/reference/commands.md says what \
+else is checked.
 
 Exit status:
   0   The data is intact.
@@ -56,7 +52,7 @@ pub(super) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Verify a journal, a backup or an archive, and show its contents (read-only)
-    #[command(after_help = EXAMPLES)]
+    #[command(after_help = CHECK)]
     Check {
         /// The journal directory, state directory, backup, archive or archive file to check. Use - for standard input
         dir: PathBuf,

@@ -23,10 +23,8 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
-The first example creates a cluster key, from which all other keys are derived. The second creates a key for a client \
-that sends transactions. The third is needed only if that client also sends messages directly to participant 12, \
-which uses the key to verify them. The fourth creates a monitoring key, which works only with `ordain status --key` \
-and `ordain top --key`.
+The first example creates a cluster key, from which all other keys are derived. docs/operate/security.md explains the \
+other kinds of keys.
 
 --write, --read, --act and --admin set the client's rights. Each flag replaces the client's entry in the matching \
 access list in the configuration file. The command then reloads the servers on this host. A participant needs both \

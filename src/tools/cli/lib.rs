@@ -201,6 +201,9 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 const AFTER_HELP: &str = "Example:
   ordain init d && ordain config check d/ordain.toml
 
+The help of each command refers to pages of the manual under docs/. The package installs these pages in \
+/usr/share/doc/ordain.
+
 Exit status: 0 success; 1 a check failed, or a request was refused; 2 invalid usage or configuration; 69 no quorum, no \
 answer in time, or another temporary failure; 77 permission denied.";
 
@@ -333,6 +336,20 @@ mod tests {
         fn check(command: &clap::Command) {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(help.contains("Example"), "`{}` has no example in its help", command.get_name());
+            command.get_subcommands().for_each(check);
+        }
+        check(&Cli::command());
+    }
+
+    #[test]
+    fn help_names_only_pages_that_exist() {
+        fn check(command: &clap::Command) {
+            let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for word in help.split_whitespace().filter(|word| word.starts_with("docs/")) {
+                let page = word.trim_end_matches(['.', ',', ';']);
+                assert!(root.join(page).exists(), "the help of `{}` names {page}", command.get_name());
+            }
             command.get_subcommands().for_each(check);
         }
         check(&Cli::command());

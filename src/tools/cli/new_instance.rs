@@ -26,20 +26,9 @@ An instance is a cluster's transaction history, starting at order number 1. Each
 start.
 
 After that, you need this command only to start over with an empty history, for example because a majority of the \
-servers have lost their state. In that case, every server logs that the instance is lost. You do not need it after a \
-clean stop, or after a crash with the journal enabled: just start the servers, and they resume where they left off.
-
-A new instance starts empty. Order numbers restart from 1, and clients are notified. To continue from a surviving \
-server or a backup instead, see `ordain restore --help`.
-
-To replace a lost instance:
-  1. If a server is still running with its state, save that state with `ordain backup FILE --server N`.
-  2. Stop all servers.
-  3. Run this command for each server, with --yes and the id of the lost instance.
-  4. Start the servers.
-
-Use --vacant to leave out servers whose hosts are permanently gone, and give every server the same list. Do this only \
-if you do not need the data on those hosts. The servers that you leave out can join later.
+servers have lost their state. docs/operate/operating.md has the steps. You do not need it after a clean stop, or \
+after a crash with the journal enabled: just start the servers. To continue from a surviving server or a backup \
+instead, see `ordain restore --help`.
 
 Nothing is deleted. The command moves the server's journal or saved state to a directory named aside-TIME in \
 journal.dir. If you run the command in a terminal without --yes, it asks for confirmation.

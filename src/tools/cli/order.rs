@@ -33,12 +33,8 @@ const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
 If a request times out after it was sent, the transaction may or may not have been ordered. The error then shows a \
-retry command that includes --tx and --retry-token. That command never creates a duplicate: if the transaction was \
-already ordered, you get its original position. If you retry so late that the servers can no longer check for a \
-duplicate, they refuse the request.
-
-If you reuse --tx without --retry-token, a late retry can be ordered twice, because the servers eventually forget old \
-transaction ids.
+retry command that includes --tx and --retry-token, and that never creates a duplicate. If you reuse --tx without \
+--retry-token, a late retry can be ordered twice. See docs/reference/retry-tokens.md.
 
 Exit status: 0 the transaction was ordered; 1 the servers refused the request; 2 usage error; 69 the request timed \
 out, and the transaction may have been ordered; 77 the key does not have permission.";

@@ -29,11 +29,11 @@ const EXAMPLES: &str = "Examples:
   ordain participant observe 100..199 --config d/ordain.toml
   ordain participant remove 7 --config d/ordain.toml
 
-The servers keep every transaction that names a registered participant until the participant acknowledges it. This \
-backlog is kept in memory, and spills over into the archives on disk. Once the archives are full, or the backlog has \
-reached its quota, transactions that name that participant are refused as `backlogged`. Other transactions are not \
-affected. To run `ack`, your key needs the `act.allowed` permission. To run `add`, `observe` or `remove`, it \
-needs `admin.allowed`. Grant them with `ordain keygen --act` and `--admin`.
+The servers keep every transaction that names a registered participant until the participant acknowledges it. See \
+docs/operate/operating.md.
+
+To run `ack`, your key needs the `act.allowed` permission. To run `add`, `observe` or `remove`, it needs \
+`admin.allowed`. Grant them with `ordain keygen --act` and `--admin`.
 
 Exit status: 0 success, or nothing to change; 1 the servers refused, or the participant is not registered; 2 usage \
 error; 69 timed out (the change may have taken effect, and is safe to repeat); 77 permission denied.";
@@ -44,18 +44,12 @@ const ADD: &str = "Examples:
   ordain participant add 7 --cursor replica-2 --drop-after 30s --config d/ordain.toml
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
-Register a participant before you send it any transactions. The servers then keep its unacknowledged transactions in a \
-backlog. If you register it later, its backlog starts with the recent transactions that the servers still have, up to \
-half of its quota. All backlogs together must fit in `ledger.backlog`.
+Register a participant before you send it any transactions. The servers then keep its unacknowledged transactions in \
+a backlog. docs/operate/operating.md explains quotas.
 
-In a backlog, a transaction takes 35 bytes, plus 12 bytes per participant. A payload adds its own size and 8 bytes. \
-The total is stored in 64-byte cells that hold 60 bytes each. So a transaction with two participants and a 256-byte \
-payload takes 384 bytes.
-
-A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
-until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, and the servers wait for that \
-cursor too. All of a participant's cursors share one quota. When you change the quota with --quota, also pass --cursor \
-with the name of any existing cursor. Otherwise, the command adds an unnamed cursor.";
+A cursor records how far one reader has acknowledged, so give each replica a named cursor. Without --cursor, the \
+command adds an unnamed cursor, and the servers wait for that cursor too. All of a participant's cursors share one \
+quota. To change it, pass --quota together with the name of any existing cursor.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -70,18 +64,8 @@ A failed call has no effect on any replica of the service, or on any shard that 
 caller receives the text of --reason as an error. After running the command, restart any hung replicas, and they will \
 skip the call.
 
-The command needs the call's sequence number. If the call hangs, the replicas log that number. If the call crashes the \
-replicas, let them restart a few times, and then run `ordain participant list`. The call's number is the value in the \
-`acknowledged` column plus 1. You cannot fail a call that has already succeeded. Your key needs the `read.allowed` and \
-`act.allowed` permissions for the service. The command is safe to repeat.
-
-If the call is a retry of an earlier call with the same id, only the retry fails. The earlier call is not undone.
-
-Take care if other shards use this service's decision on the call (its verdict), but commit separately. The service \
-may have sent its verdict before the call hung or crashed. This command replaces that verdict with a failure, but \
-replicas that have already acted on the verdict keep their changes. A replica of those shards that reaches the call \
-later sees the failure instead, so it disagrees with its peers and stops. You must then rebuild that replica from a \
-copy of another replica's database.";
+docs/operate/services.md explains how to find the call's sequence number. Your key needs the `read.allowed` and \
+`act.allowed` permissions for the service. The command is safe to repeat.";
 
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
@@ -90,28 +74,14 @@ Each replica of a service has one row. If a service has a pending call and none 
 s, a line below the table says what the service is waiting for. To see that line, use the cluster key, or the key of \
 one of the service's replicas.
 
---json prints one object for each cursor, including those that --votes shows, with these fields:
-  participant   the participant's id, or null for the whole order
-  cursor        the cursor's name
-  drop_after_s  the value of --drop-after, or null
-  acked, last   the last sequence number acknowledged, and the last one ordered
-  transactions  the number of transactions in the backlog
-  bytes         the size of the backlog
-  quota_bytes   the backlog's quota
-  share         the share of the quota that is used (0.5 is half)
-  full          whether the next transaction may be refused
-  age_s         the age of the oldest transaction, by this host's clock, or null
-  archived      whether the archives keep what does not fit in the backlog";
+docs/reference/commands.md describes the JSON fields.";
 
 const OBSERVE: &str = "Examples:
   ordain participant observe 7 --config d/ordain.toml
   ordain participant observe 100..199 --config d/ordain.toml
 
-A call to a service succeeds only if every service that it names votes for it. So the servers must know which \
-participants vote, and they refuse a transaction that names a service together with a participant that has no role. A \
-participant becomes a service when its first replica starts. If a participant only listens, as an audit log does, use \
-this command to declare it an observer. An observer receives every transaction that names it, including the calls that \
-fail, and no call waits for it.
+An observer receives every transaction that names it, including the calls that fail, and no call waits for it. See \
+docs/develop/services.md.
 
 You cannot undo this command: an observer can never become a service, and its id never expires. Any services in the \
 range stay services. The command does not register the participant; to do that, run `ordain participant add`. Your key \

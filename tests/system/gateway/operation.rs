@@ -137,7 +137,7 @@ fn sigterm_ends_waiting_reads_and_finishes_the_other_requests() {
 }
 
 #[test]
-fn the_curl_commands_of_two_dev_clusters_work_when_pasted() {
+fn the_example_and_the_gateway_of_two_dev_clusters_work() {
     // The quotes in the commands must hold for any directory.
     let scratch = tempfile::Builder::new().prefix("it's a $dir ").tempdir().unwrap();
     let logs = ["first", "second"].map(|name| scratch.path().join(name));
@@ -147,17 +147,28 @@ fn the_curl_commands_of_two_dev_clusters_work_when_pasted() {
     });
     for log in &logs {
         let shown = wait_for("the commands", || fs::read_to_string(log).ok().filter(|it| it.contains("ordain status")));
-        let (_, section) = shown.split_once("--- HTTP").unwrap();
-        let commands = section.split_once('\n').unwrap().1.split_once("\n--- ").unwrap().0;
-        // Pasting them again gets a new id.
-        for order in 1..=2 {
-            let pasted = Command::new("sh").args(["-ec", commands]).env("no_proxy", "127.0.0.1").output().unwrap();
+        let (introduction, commands) = shown.split_once("\n\n").unwrap();
+        assert!(commands.starts_with("export ORDAIN_SERVERS="), "{shown}");
+        let url = introduction.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
+        // The manual finds the gateway's secret beside the key.
+        let script = format!(
+            r#"ordain() {{ "$PROGRAM" "$@" >&2; }}
+            {commands}
+            auth="Authorization: Bearer $(cat "${{ORDAIN_KEY%.key}}.secret")"
+            id=$(curl -sS -H "$auth" {url}/v1/new-id)
+            curl -sS -H "$auth" -H "Idempotency-Key: $id" '{url}/v1/send?participants=7' --data-binary hello
+            curl -sS -H "$auth" {url}/v1/read --data '{{"participant": 12}}'"#
+        );
+        // Each round orders two new transactions: one with the example, and one through this cluster's gateway.
+        for order in [2, 4] {
+            let mut shell = Command::new("sh");
+            shell.args(["-ec", &script]).env("PROGRAM", env!("CARGO_BIN_EXE_ordain")).env("no_proxy", "127.0.0.1");
+            let pasted = shell.output().unwrap();
             let lines: Vec<Value> = text(&pasted.stdout).lines().map(|it| serde_json::from_str(it).unwrap()).collect();
-            assert!(pasted.status.success() && lines.len() == 2, "{commands}\n{pasted:?}");
+            assert!(pasted.status.success() && lines.len() == 2, "{script}\n{pasted:?}");
             assert_eq!(lines[0]["order"], order, "{lines:?}");
             assert_eq!(lines[1]["transactions"][0]["data"], "aGVsbG8=", "{lines:?}");
         }
-        assert!(shown.lines().nth_back(2).unwrap().starts_with("export ORDAIN_SERVERS="), "{shown}");
     }
     for mut dev in running {
         signal("-TERM", [dev.pid()]);

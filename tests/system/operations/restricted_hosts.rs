@@ -151,7 +151,7 @@ fn man_pages_read_well_at_80_columns() {
         let commands: Vec<_> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
         assert!(!commands.is_empty(), "{text}");
         assert!(commands.iter().all(|line| line.contains("ordain ") && help.contains(line)), "{text}");
-        assert!(name != "ordain load" || text.contains("ordain load [OPTIONS] --rate R|max"), "{text}");
+        assert!(name != "ordain load" || text.contains("ordain load [OPTIONS] --rate R[,R...]|max"), "{text}");
     }
 }
 

@@ -15,21 +15,10 @@ pub(crate) const HELP: &str = "Examples:
   ordain journal copy d/state-1 /mnt/copies/state-1
 
 If the source is an archive, the command verifies and copies each file that is missing or incomplete in DIR. The \
-server can keep running, and you can repeat the command as often as you like. Each run also verifies a random sample \
-(256 MiB) of the files already in DIR, and replaces any that are damaged. You can copy the archives of several servers \
-into one DIR.
+server can keep running, and you can repeat the command as often as you like. See docs/operate/archive.md.
 
-With --size, the command keeps the newest archive files that fit, and deletes the older ones from DIR. It never \
-deletes another cluster's files, or files in a server's own archive.
-
-If the cluster has been rolled back, move the older files out of DIR, or use a new DIR. The command refuses to mix \
-files from before and after a rollback.
-
-If the source is a state directory, the command copies the journal, for use with `ordain restore --lossless`. If the \
-directory contains an archive, the command also copies the files that subscribers still need. The server must be \
-stopped, and DIR must be new. Never start a server directly from the copy.
-
-If the command is interrupted, repeat it.
+If the source is a state directory, the command copies the journal, for use with `ordain restore --lossless`. The \
+server must be stopped, and DIR must be new. Never start a server directly from the copy.
 
 Exit status: 0 copied, synced and complete; 1 the copy has a gap or is damaged, the histories differ, the server is \
 running, or there is nothing to copy; 2 usage or file error; 77 permission denied.";

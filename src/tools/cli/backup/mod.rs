@@ -43,32 +43,14 @@ const HELP: &str = "Examples:
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
   ordain backup /var/lib/ordain-standby/site-b --follow site-b --size 100GiB --config primary.toml      a standby
 
-A backup is a snapshot of the servers' state at one position in the order. It holds the recent transactions with their \
-payloads and ids, and the participants' sequence numbers, registrations and backlogs. The snapshot reflects every \
-transaction that was acknowledged before the command began. Ordering continues during the backup. The state crosses \
-the network encrypted, unless `encryption` is off.
+A backup reflects every transaction that was acknowledged before the command began, and is enough by itself for a \
+restore. Ordering continues during the backup.
 
-The file is enough by itself for a restore. If a registered reader has fallen so far behind that only the archives \
-have its next transactions, the backup also includes everything that was ordered since the oldest of those. If no \
-server can supply a transaction that a reader needs, the command fails, unless you add --allow-gaps.
-
-Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. A backup \
-counts as this cluster's if it has the current instance id. It also counts if it was taken with one of this cluster's \
-keys, and either lists the same server addresses or comes from an instance that this cluster was restored from. If \
-the cluster has been reinitialized, --keep also keeps the last backup from before the reinitialization.
-
-The command needs the cluster key. The file is not encrypted, and only its owner may read it. It includes the key \
-revocations that this host knows about. It does not include the keys or the configuration, so back those up \
-separately. In a pipeline, use `set -o pipefail`, or you may not notice that the command failed and left an unusable \
-backup. See `ordain journal export` and `ordain restore`.
+The command needs the cluster key. The file is not encrypted, and does not include the keys or the configuration, so \
+back those up separately. In a pipeline, use `set -o pipefail`, or you may not notice that the command failed.
 
 With --follow, the command runs as a follower, which keeps a standby directory ready for `ordain restore` at a second \
-site. The follower takes a backup, and then writes every later transaction to the directory until you stop it. The \
-cluster records the follower's position (its cursor), and `ordain participant list` shows the lag. If the follower \
-falls too far behind, the cluster by default stops holding transactions for it. With --quota, the cluster refuses new \
-transactions instead, which limits what a failover can lose. After you restore from the directory, the follower stops \
-copying. It keeps watching the original cluster, and exits with an error if that cluster comes back. See \
-docs/operate/standby.md.
+site. See docs/operate/standby.md for standbys, and docs/operate/recovery.md for backups.
 
 Exit status: 0 written and synced, or the follower was told to stop; 1 a transaction that a registered reader needs is \
 gone, the servers' release does not support backups, the follower's cursor is in use, the cluster's history does not \

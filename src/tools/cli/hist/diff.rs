@@ -32,17 +32,10 @@ const EXAMPLES: &str = "Examples:
   ordain hist diff --before old-*.hlog --after new-*.hlog
 
 You can compare just two logs, but you need at least 5 runs on each side to tell a real change from noise. Alternate \
-the runs (old, new, old, new, ...), so that other activity on the machine affects both sides equally. If nothing has \
-changed, the chance that the command still reports a difference is at most 1 in 200. The `longest host hiccup` row \
-shows the longest pause of the load generator's host, and is for information only.
+the runs (old, new, old, new, ...), so that other activity on the machine affects both sides equally.
 
-The exit status is 1 if the later runs (--after) are slower than the earlier runs (--before). It is also 1 in these \
-cases:
-  - A later run lost a request, or its log is unfinished.
-  - The runs used different rates or workloads, or a run used `--rate max`.
-  - A later run was interrupted, but at least one earlier run was not.
-  - A later run had a problem (such as a server that did not answer), but at least one earlier run had none.
-  - A later run is missing a tag (a named series of latencies) that every earlier run has.";
+The exit status is 1 if the later runs (--after) are slower than the earlier runs (--before), if a later run lost a \
+request, or if the runs cannot be compared. docs/reference/commands.md lists the exact cases.";
 
 /// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
 /// factor.

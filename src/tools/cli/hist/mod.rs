@@ -34,27 +34,8 @@ const EXAMPLES: &str = "Examples:
 
 To combine several logs, merge them: percentiles cannot be averaged.
 
-HdrHistogram logs from other programs work too, unless they contain floating-point values. The format does not record \
-a unit, so use --unit if the values are not nanoseconds.
-
-The log of a load test records the test's rate and workload. It also notes events such as declined calls or a server \
-that did not answer. The tag `host_hiccups` measures pauses of the load generator's host, not requests.
-
-A server's log has these tags:
-  - `total` is a sample of the requests, each from its arrival in the kernel until its answer is sent.
-  - `server_queues`, `network_between_servers`, `disk_sync` and `slowest_peer` are the parts of `total`, as in the \
-breakdown of a load test.
-  - `network_to_server` is the round trip to clients.
-  - `order` covers all requests, each from its timestamp until it is ordered.
-  - `host_pauses` measures pauses of the server's host, not requests.
-
-A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. An \
-unanswered request is logged when its --timeout expires, not when it was sent. Requests that are still waiting at the \
-end of the log or the selected period also count as unanswered, if they were already waiting when its last second began.
-
-A log is reported as `unfinished` if the load test was killed or is still running, or if the file was truncated. Such \
-a log does not include the requests that were in flight, so `losses_counted` is false in the JSON output. If you stop \
-a load test with Ctrl-C, it finishes its log normally.";
+docs/operate/histograms.md explains the logs of load tests, and docs/operate/incidents.md explains the servers' logs \
+and their tags. docs/reference/commands.md covers lost requests and unfinished logs.";
 
 /// What `ordain hist` takes.
 #[derive(Debug, clap::Args)]
@@ -100,15 +81,8 @@ struct Merge {
   ordain hist plot --separate --tag disk_sync d/state-*/server-?.hlog -o servers.svg
 
 Each load test is drawn as one curve. Server logs that cover the same period are merged into one curve. That curve \
-shows the tag `total`, unless you choose other tags with --tag. Two more panels show the parts of that time, and the \
-pauses of the servers' hosts. Rotated logs are found automatically.
-
-Markers show when servers started, went silent or came back. A server can go silent because of a crash, a stall or a \
-network fault. Lost requests appear in a red band above the latencies, and periods without any answer are grey. A \
-separate panel shows pauses of the load generator's host.
-
-Logs that overlap in time share an axis with the time of day. If some logs do not overlap, the axis shows seconds, \
-and each of them starts at 0. In --from and --to, a relative time such as 10s counts from the start of that axis.")]
+shows the tag `total`, unless you choose other tags with --tag. docs/operate/histograms.md explains how to read the \
+plot.")]
 struct Plot {
     /// The histogram logs (.hlog files) to read
     #[arg(value_name = "FILE", required = true)]

@@ -29,18 +29,11 @@ const EXAMPLES: &str = "Examples:
   ordain hist show d/state-*/server-?.hlog
   ordain hist show --from 14:02 --to 14:03 d/state-*/server-?.hlog
 
-Given the servers' logs and a period, this command compares the period with the 15 minutes before and after it, and \
-names the cause of any slowness: a server, a link or a client. Without a period, it lists the periods that stand out. \
-It finds rotated logs automatically, unless you give a relative time. All times of day are UTC.
-
-In --from and --to, a relative time such as 10s counts from the start of each log. Use --rows to see these times.
+Given the servers' logs and a period, this command names the cause of any slowness: a server, a link or a client. \
+Without a period, it lists the periods that stand out. See docs/operate/incidents.md.
 
 A request counts as lost if it was refused or never answered. Lost requests rank as slower than any answered request, \
-and a percentile that falls among them is shown as `lost`. The `refused` and `unanswered` columns appear only if a log \
-has lost requests or is unfinished.
-
-In the JSON output, `offered_latency_us` includes the lost requests. `latency_us` and `mean_us` cover only the \
-answered requests, so these two fields can look better when requests are lost.";
+and a percentile that falls among them is shown as `lost`.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -38,24 +38,51 @@ const HELP: &str = "Examples:
   ordain key switch --config d/ordain.toml
   ordain key end --config d/ordain.toml
   ordain key revoke billing-7 --config d/ordain.toml
-  ssh host-1 ordain status --json | ordain key switch --config d/ordain.toml --stdin
 
 Each step rewrites this host's key file, and saves the previous version as FILE.previous. After each step, copy the \
 key file to the other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.
 
-`end` succeeds only if no old key was used during the --quiet-for period. Starting or reloading a server restarts that \
-period.
-
-A refused step changes nothing. The exit status is 2 if the step is out of sequence, 1 if it is too early for the \
-step, and 69 if a server does not respond.
-
 To undo a step, restore the key file from FILE.previous, copy it to the other hosts, and reload the servers. To undo \
 `end` or `revoke`, you must reload with `ordain key reload --force`.
 
-Make sure that every host has the current key file. A server that starts with an empty disk and an outdated key file \
-may accept revoked keys. Such a server learns the missing revocations from its peers only if there are at most eight \
-of them and it already knows the revoked clients' names. `ordain status --check` can also miss a conflict between two \
-key files: if one has at least eight more revocations, the check assumes that it includes all those of the other.";
+docs/operate/security.md has the whole procedure.
+
+A refused step changes nothing. The exit status is 2 if the step is out of sequence, 1 if it is too early for the \
+step, and 69 if a server does not respond.";
+
+const ADD: &str = "Example:
+  ordain key add --config d/ordain.toml
+
+Afterwards, copy the key file to the other hosts, and run `ordain key reload` on every host. See `ordain key --help` \
+for the whole procedure and the exit status.";
+
+const SWITCH: &str = "Examples:
+  ordain key switch --config d/ordain.toml
+  ssh host-1 ordain status --json | ordain key switch --config d/ordain.toml --stdin
+
+Afterwards, copy the key file to the other hosts, and run `ordain key reload` on every host. Then give clients and \
+participants new keys.
+
+Exit status: 0 success; 1 it is too early for this step; 2 the step is out of sequence; 69 a server does not respond.";
+
+const END: &str = "Example:
+  ordain key end --config d/ordain.toml
+
+The step succeeds only if no old key was used during the --quiet-for period. Starting or reloading a server restarts \
+that period. Afterwards, copy the key file to the other hosts, and run `ordain key reload` on every host.
+
+Exit status: 0 success; 1 it is too early for this step; 2 the step is out of sequence; 69 a server does not respond.";
+
+const REVOKE: &str = "Example:
+  ordain key revoke billing-7 --config d/ordain.toml
+
+Afterwards, copy the key file to the other hosts, and run `ordain key reload` on every host. A server that starts \
+with an empty disk and an outdated key file may accept revoked keys. See docs/operate/security.md.";
+
+const RELOAD: &str = "Example:
+  ordain key reload --config d/ordain.toml
+
+Run this command on every host after you have changed the key file or the access lists. See docs/operate/security.md.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -68,10 +95,10 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Step {
     /// Step 1: add a new cluster key, which the servers accept but do not use yet
-    #[command(after_help = HELP)]
+    #[command(after_help = ADD)]
     Add(Which),
     /// Step 2: use the new key, and still accept the old one
-    #[command(after_help = HELP)]
+    #[command(after_help = SWITCH)]
     Switch {
         #[command(flatten)]
         which: Which,
@@ -83,7 +110,7 @@ enum Step {
         force: bool,
     },
     /// Step 3: remove the old key, which invalidates all keys derived from it
-    #[command(after_help = HELP)]
+    #[command(after_help = END)]
     End {
         #[command(flatten)]
         which: Which,
@@ -98,7 +125,7 @@ enum Step {
         force: bool,
     },
     /// Revoke the current key of a client or monitoring tool; `ordain keygen` can then create a new one
-    #[command(after_help = HELP)]
+    #[command(after_help = REVOKE)]
     Revoke {
         /// The name that was given to `ordain keygen --client` or `--monitor`
         name: String,
@@ -109,7 +136,7 @@ enum Step {
         force: bool,
     },
     /// Make this host's servers reload the key file and the access lists, without a restart
-    #[command(after_help = HELP)]
+    #[command(after_help = RELOAD)]
     Reload {
         #[command(flatten)]
         which: Which,

@@ -20,83 +20,20 @@ use crate::flags::expected::Expected;
 use crate::flags::{Ids, Target, ids, number, rate, server_id, span};
 
 const EXAMPLES: &str = "Examples:
-  ordain load --config d/ordain.toml --rate 20000 --duration 10s
-  ordain load --config d/ordain.toml --rate 10000 --hist run.hlog --trace run.trace --report run.html
+  ordain load --config d/ordain.toml --rate 10000 --duration 30s --hist run.hlog
   ordain load --config d/ordain.toml --rate 10000 --target-p99 5ms --target-ordered 99.9%
   ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
-  ordain load --config d/ordain.toml --rate max --max-rate 200k --target-p999 20ms --report capacity.html
-  ordain load --config d/ordain.toml --rate 5k,10k,20k,40k --plot capacity.svg
+  ordain load --config d/ordain.toml --rate 5k,10k,20k,40k --report capacity.html
   ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
 A load test writes real transactions. They use up positions in the global order, and make the servers discard older \
-transactions sooner. Every participant id that the test uses stays in the servers' participant table, whose size is \
-ledger.participants. Each simulated client (--clients) also occupies a session during the test.
+transactions sooner.
 
-Latency is measured from the time a request was scheduled to be sent, so stalls are included. The measurement ends \
-when a server answers. This includes a provisional answer, which gives a place that the servers may still correct. \
-With --workload subscribers, the measurement ends when the last subscriber has read the transaction. For a call, it \
-ends when the result arrives.
+Latency is measured from the time a request was scheduled to be sent, so stalls are included. A refused or unanswered \
+request is `lost`, and counts as slower than any answered request.
 
-A refused or unanswered request is `lost`, and counts as slower than any answered request. In JSON, \
-offered_latency_us and offered_service_us include the lost requests. The fields latency_us, service_us and a step's \
-p99_us exclude them, so these fields can look better when requests are lost.
-
-The report excludes the warm-up. A request's `latency` has two parts: `send lag` and `from send to answer`. The send \
-lag is how late the load generator sent the request. If the report warns that the generator itself was late, judge \
-the cluster by `from send to answer`. Requests that were never sent because of backpressure count as refused, with \
-the reason `held_back`.
-
-A run misses --target-p99 if its p99 is above the target, or if more than 1 % of the requests are lost. With fewer \
-than 100 requests, the maximum latency is used instead of the p99. A run also misses this target if it overruns \
---duration by more than 5 % while waiting for answers. Unless you also give --target-ordered, a single unanswered \
-request is enough to miss --target-p99. The same rules hold for --target-p999, with 0.1 % and 1,000 requests.
-
-With a list of rates, each rate runs for --warmup and --duration, the lowest first. --duration must be long enough \
-for 10 requests at the lowest rate. The test fails if any rate misses a target. Without targets, a step is marked as \
-missed if it loses requests, but the test does not fail.
-
-`--rate max` estimates the highest rate in short steps (1/40 of the duration each), and then confirms that rate in \
-long steps (1/5 each). With --report or --plot, the last fifth of the duration goes to four lower rates, which \
-complete the curve. In JSON, the result is best_rate.
-
-A run misses all targets if you interrupt it, or if the service declines more than half of the calls. It also misses \
-them if any one server answers none of the requests sent to it, or if the load generator avoids a server for at least \
-90 % of the run. The generator avoids a server while that server seems slow or down. To test while a server is down, \
-use --server to pick a running server. The report then lists the unused servers next to the targets. In JSON, see \
-workload.declined, servers and warnings.
-
-`host hiccups` shows pauses of the machine that runs the load generator. To measure them, an idle thread wakes every \
-millisecond and records how late it woke. The reported latencies include these pauses. The --hist file stores the \
-pauses under the tag host_hiccups.
-
-The latency breakdown is based on about 1,000 sampled requests per second. The column `median` averages the samples \
-between the 45th and 55th percentiles. `slowest 1 %` averages the samples above p99, and needs at least 1,000 samples \
-in total. `mean` averages all samples, so it reveals a fault that affects only some requests. In JSON, the columns \
-are breakdown.median, breakdown.slowest_hundredth and breakdown.mean. Each contains total_us, parts_us, largest, \
-servers, other_causes and host_paused_us. A column with too few samples is null.
-
-Each row of the breakdown is one part of the latency. For each part, the report looks at the requests that were slow \
-there. If three quarters of them involve the same server or link, the report names that server or link as the cause. \
-This works only if the load is spread over all servers. If a link is blamed for the row `slowest peer`, that link is \
-losing packets.
-
-With --workload subscribers, a request counts as `ordered` only once the subscribers have read it. A call counts as \
-`ordered` only once its result arrives. A request that times out before then counts as `unanswered`. A call that fails \
-in the service counts as refused, with the reason `failed`. In JSON, workload.incomplete counts these timeouts and \
-failures by reason, and workload.answer_us is the latency up to the servers' answer.
-
-To use --service, your key needs only write permission. The first participant in --service must have a running \
-replica.
-
-The participants of --workload run inside the load generator, and their ids depend on the key that you use. They are \
-not registered, so the servers keep no backlog of unread transactions for them. Our published figures include the \
-cost of those backlogs. To measure that cost too, run `ordain participant add ID --quota 16MiB` for each id in the \
-JSON's participant_ids range. Remove those participants after your tests.
-
---trace, --hist, --report and --plot overwrite only files of their own format; for example, --trace can replace an \
-earlier trace. If the disk fills up, the file ends at its last complete line, and the exit status is 1. The files are \
-written before the results are printed. If standard output is closed, the results go to standard error, and the exit \
-status is 1.
+docs/operate/performance.md explains how to run a test, and docs/operate/histograms.md explains the report. \
+docs/reference/commands.md has the exact rules for targets, and the JSON fields.
 
 Exit status: 1 if an order number was assigned twice, all requests were refused, a target was missed, or the run was \
 interrupted; 69 if no request was answered; 77 if the key is missing a permission that the workload needs.";

@@ -25,20 +25,11 @@ const HELP: &str = "Examples:
   ssh new-host ordain backup - | ordain install-successor - --retire
 
 This command installs the restored state (the \"successor\") on one host. First write that state to a file with \
-`ordain restore --out FILE`. Then copy the file to each host, run this command there, and start the server. The file \
-includes the archived transactions that subscribers have not acknowledged yet. Old journals are moved to aside-TIME in \
-journal.dir; nothing is deleted.
+`ordain restore --out FILE`. Then copy the file to each host, run this command there, and start the server. Until the \
+restored cluster first starts, the file expires an hour after the restore.
 
-On a host that you are decommissioning, add --retire, so that its server can never rejoin the original cluster. You \
-can retire a host at any time, even with the old configuration and without a network. If you no longer have the \
-successor file, --retire also accepts any backup of the restored cluster. Even without --retire, the command retires a \
-server that the new configuration no longer lists, or whose id now belongs to another host.
-
-You can safely interrupt the command and repeat it on the same host. Two limits apply until the restored cluster first \
-starts: the file expires an hour after the restore, and you cannot install it for the same server on a second host or \
-disk. To detect a second installation, the command records each installation in three places: in the state directory, \
-beside the configuration, and in FILE.installed. If you run the command after the restored cluster has started, the \
-other servers must be running, because this server will fetch its state from them.
+Old journals are moved to aside-TIME in journal.dir; nothing is deleted. If the command is interrupted, run it again. \
+The runbook is docs/operate/recovery.md.
 
 Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an \
 order number twice; 2 usage error, or not confirmed; 77 permission denied.";

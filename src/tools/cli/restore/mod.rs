@@ -34,40 +34,15 @@ With servers on several hosts, restore once, copy the file, and install it on ea
   ordain install-successor successor --id 2
 
 A restore starts a new cluster state, with a new instance id, that continues the order of the original cluster. The \
-restore point (`cut` in the output) is the last order number that is kept. By default, it is the last number in the \
-newest source. If you also give a copy of an archive, the restore continues to the end of that archive, or to the \
-point that you choose with --to.
-
-If a source is a directory of backups, the command also reads the archive copies in that directory and in its \
-immediate subdirectories. The command restores the history that this cluster's newest backup belongs to (see `ordain \
-backup --help`). Even with --to, it therefore ignores transactions that an earlier restore discarded. To recover those \
-transactions, name the original cluster's backup and archive instead of the directory. If the cluster has started over \
-from order number 1, you can still restore its last backup from before then. To do so, put that backup's instance id \
-first in the list of ids that you pass to --yes.
-
-The command also reads the journals in a source's aside-TIME directories. It tells you if a journal or an archive on \
-this host goes beyond the restore point. Without --out, it also copies the newest archive files from the sources to \
-the restored cluster, as many as fit into archive.size and on the disk.
-
-The restored cluster consists of the servers in the configuration, so you can use a restore to add or remove servers. \
-A restore keeps the order numbers, shard sequence numbers, recent transaction ids, participant registrations and key \
-revocations. It also keeps the backlogs and archive files that subscribers have not acknowledged yet. If the sources \
-are missing any of those transactions, the command refuses, unless you add --allow-gaps. If a client has seen an order \
-number beyond the restore point, that client gets an error.
+restore point (`cut` in the output) is the last order number that is kept. The restored cluster consists of the \
+servers in the configuration, so you can use a restore to add or remove servers.
 
 All servers of the original cluster must be stopped, and must stay stopped. If a server is still running, save its \
 state before you stop it: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; \
-nothing is deleted. If the command is interrupted, run it again. If the restore had already finished, the second run \
-changes nothing, says why, and exits with 2. The runbook is docs/operate/recovery.md.
+nothing is deleted. If the command is interrupted, run it again.
 
-To fail over to a standby site, stop its follower (`ordain backup --follow`), and give the standby's directory as the \
-source. The restore marks that directory as ended, so that the follower can never acknowledge another transaction. The \
-restored cluster does not keep the follower's registration. To rehearse a failover without changing the directory, add \
---drill. For a planned move that loses nothing, first run `ordain stop --all --standby DIR`, and then add --lossless.
-
-If the only source is a file from `ordain restore --out`, the command installs that file, as `ordain \
-install-successor` does. To use the file as the backup for a new restore instead, pass the file's own instance id to \
---yes.
+The runbook is docs/operate/recovery.md. To fail over to a standby site, follow docs/operate/standby.md. \
+docs/reference/commands.md says how the command chooses among its sources.
 
 Exit status: 0 success; 1 a server is still running, or the sources are not enough for this restore; 2 usage error, or \
 not confirmed; 77 permission denied.";

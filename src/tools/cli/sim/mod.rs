@@ -28,9 +28,8 @@ const EXAMPLES: &str = "Examples:
   ordain sim --mode deadline
   ordain sim --schedules 10000 --faults production --keep-going
 
-A schedule is one simulated run of a cluster, determined by its seed. The second example replays one schedule exactly. \
-In the third, servers give provisional answers, and later confirm or correct them. The fourth measures how often \
-schedules fail. If all N schedules pass, the failure rate is below 3 in N, with 95 % confidence.
+A schedule is one simulated run of a cluster, determined by its seed. The second example replays one schedule \
+exactly.
 
 The values of --faults:
   none   Nothing fails, but clocks are inaccurate.
@@ -39,53 +38,25 @@ The values of --faults:
          back.
   crash  Like loss, but without link failures or pauses. A minority of the
          servers may be killed and never restarted.
-  all    Like loss, and each schedule adds its own subset of these faults:
-         - Servers are killed and restart without state, pause repeatedly, or
-           are asked to stop at any moment. A minority may stay broken.
-         - Clocks also step ahead.
-         - The failure timeout is too short, so that live servers are suspected,
-           and several servers start a membership change at once.
-         - Clients overload the servers.
-         - Servers fall too far behind to catch up by retransmission. The causes
-           are long pauses, flapping or lossy links, and membership changes.
-         - Servers with journals lose power, singly or all at once. Their disks
-           freeze, fail, or return to an earlier state.
-         - Servers are far apart.
-  long   Like all, but longer. Memory fills up repeatedly, and several servers
-         are killed at once.
+  all    Like loss, and each schedule adds its own mix of crashes, power cuts,
+         disk failures, overload and wrong suspicions.
+  long   Like all, but longer.
   far    Like all, but always with round trips of 0.02 to 200 ms.
   production
          Every schedule has encryption, journals, payloads, archives and readers.
-         Packets are lost, and servers crash or lose power. Archives are small,
-         full, unreadable or damaged. Retries come late, and an operator replaces
-         the hosts. Some schedules include restores, and in some a minority of the
-         servers never recovers.
+         Packets are lost, servers crash or lose power, and archives fail.
   services
          The replicas of a bank with two to eight shards crash, raise exceptions
-         and diverge, while callers make mistakes and servers fail. An operator
-         upgrades stores, fails calls, restores backups and fails over to a
-         standby. The results are compared with a serial execution. A run of
-         1,000 schedules or more also fails if any of these faults occurred too
-         rarely.
+         and diverge, while callers make mistakes and servers fail.
   standby
          A standby site crashes, loses power and is cut off, while servers fail
-         and readers come and go. The standby's directory is restored repeatedly.
-         Some schedules end with a failover, after which the first site comes
-         back. Others end with a rollback or a restore at the first site.
-         As with services, a run also fails if any of these faults occurred too
-         rarely.
+         and readers come and go.
 
-Whichever value you choose, some schedules have payloads, registered participants and subscribers.
-
-With --keep-going and --json, the output includes a `rate` object with the fields `schedules`, `violations`, `text` \
-(such as 'below 3 in 10000') and `groups`. There is one group for each violated invariant. A group counts the \
-violations, describes the earliest one, and gives a command to replay it. A panic also counts as a violation, and the \
-run stops after 100 panics.
+docs/reference/commands.md lists the faults in full, and docs/internals/verification.md explains what the simulator \
+checks.
 
 The exit status is 1 if an invariant was violated. The output then includes the seed and a command to replay the \
-schedule. A run of 1,000 schedules or more also exits with 1 if its coverage was too low. With --faults production, \
-that means that one of the faults occurred too rarely. With --mode deadline and --faults all, it means that too few \
-answers were provisional or corrected.";
+schedule. A run of 1,000 schedules or more also exits with 1 if its coverage was too low.";
 
 /// What `ordain sim` takes.
 #[derive(Debug, clap::Args)]

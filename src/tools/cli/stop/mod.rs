@@ -39,16 +39,9 @@ Each server saves its state to disk as it exits, even with the journal off. When
 continue with the next order number. This command waits only for the processes on this host, so let the other servers \
 exit before you power off their hosts.
 
-If most servers lack the disk space to save their state, the command refuses to run. It never stops a server that \
-belongs to another instance (another cluster, or this one after a reset or restore).
-
-To avoid downtime, restart one server at a time instead. Before each restart, wait for `ordain status --check \
---ignore-services` to pass. To start over at order number 1, stop the cluster and run `ordain new-instance` for each \
-server.
-
-With --standby, the command begins a planned move to a second site. Run it on the standby's host, while the follower \
-runs. The cluster stops ordering, and the command waits until the standby has everything. It then stops the servers, \
-which refuse to start again. Finish the move with `ordain restore DIR --lossless`; see docs/operate/standby.md.
+To avoid downtime, restart one server at a time instead, as docs/operate/operating.md describes. With --standby, the \
+command begins a planned move to a second site, and the servers then refuse to start again; see \
+docs/operate/standby.md.
 
 Exit status: 0 all servers have stopped; 1 most servers cannot save their state (for example, the disks are full), \
 they belong to a different instance than --instance or this host expects, or the standby is not ready; 69 a server did \

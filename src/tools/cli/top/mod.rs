@@ -42,7 +42,7 @@ const EXAMPLES: &str = "Examples:
 Select a server with the up and down arrows, or with the keys 1 to 7. Switch
 panes with the left and right arrows, or with Tab. Press q to quit.
 Without a terminal, each update is printed as a new page.
-`ordain status --help` explains the metrics.";
+docs/reference/commands.md explains the metrics, under `ordain status`.";
 
 /// Maximum number of columns, and of lines, that are drawn.
 const SIZE_MAX: u16 = 1_000;

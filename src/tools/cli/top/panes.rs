@@ -1,7 +1,7 @@
 //! The panes of `ordain top`: each says one thing about one server, in lines made for 80 columns.
 //!
 //! **To add one**: a function, and its row in [`PANES`].
-//! **Not here**: where they are drawn ([`super::screen`]), what the fields mean (`ordain status --help`).
+//! **Not here**: where they are drawn ([`super::screen`]), what the fields mean (`docs/reference/commands.md`).
 use std::collections::BTreeMap;
 
 use ordain_hist::percentiles::grouped;
