@@ -60,7 +60,7 @@ impl Ledger {
         let Some(Ok(row)) = self.sessions.find(principal, session) else { return InSession::Open };
         match self.sessions.recall(row, request) {
             RequestOutcome::Open => InSession::Open,
-            RequestOutcome::Answered(order) => InSession::Placed(order),
+            RequestOutcome::Answered(order) | RequestOutcome::Foreign(order) => InSession::Placed(order),
             RequestOutcome::Refused(..) => InSession::Refused,
             RequestOutcome::TooOld => InSession::Forgotten,
         }

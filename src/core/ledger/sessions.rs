@@ -47,6 +47,8 @@ const BODY_BITS: u32 = 56;
 const QUOTA_TOO_SMALL: u8 = 64;
 /// The same for a plain refusal, plus its code on the wire.
 const PLAIN: u8 = 128;
+/// The code of [`RequestOutcome::Foreign`], whose slot holds an order number instead of a body.
+const FOREIGN: u8 = 185;
 const FORBIDDEN: u8 = 186;
 const ROLES_FULL: u8 = 187;
 const OTHER_ROLE: u8 = 188;
@@ -64,7 +66,8 @@ fn why_of(slot: u64) -> Option<Why> {
         0 => None,
         1..QUOTA_TOO_SMALL => Some(Cause::NoRole(code).into()),
         QUOTA_TOO_SMALL..PLAIN => Some(Cause::QuotaTooSmall(code - QUOTA_TOO_SMALL).into()),
-        PLAIN..FORBIDDEN => Refusal::from_code(code - PLAIN).map(Why::Plain),
+        PLAIN..FOREIGN => Refusal::from_code(code - PLAIN).map(Why::Plain),
+        FOREIGN => Some(Refusal::TxDiffers.into()),
         FORBIDDEN => Some(Cause::Forbidden.into()),
         ROLES_FULL => Some(Cause::RolesFull.into()),
         OTHER_ROLE => Some(Cause::OtherRole.into()),
@@ -99,6 +102,8 @@ pub(super) enum RequestOutcome {
     Answered(OrderNo),
     /// It was refused, with this body.
     Refused(Why, u64),
+    /// It was refused because its id is that of this record, which another principal has sent (R-SENDER).
+    Foreign(OrderNo),
     /// It is below the window.
     TooOld,
 }
@@ -465,9 +470,11 @@ impl Sessions {
             RequestOutcome::Open
         } else if slot & REFUSED == 0 {
             RequestOutcome::Answered(OrderNo::new(slot))
+        } else if slot >> BODY_BITS == u64::from(FOREIGN) {
+            RequestOutcome::Foreign(OrderNo::new(slot & !REFUSED))
         } else {
             let why = why_of(slot).expect("only codes of refusals are put there");
-            RequestOutcome::Refused(why, slot & ((1 << BODY_BITS) - 1))
+            RequestOutcome::Refused(why, slot & !REFUSED)
         }
     }
 
@@ -477,6 +484,7 @@ impl Sessions {
         let slot = match remembered {
             RequestOutcome::Answered(order) => order.get(),
             RequestOutcome::Refused(why, body) => (u64::from(code_of(why)) << BODY_BITS) | body,
+            RequestOutcome::Foreign(order) => (u64::from(FOREIGN) << BODY_BITS) | order.get(),
             RequestOutcome::Open | RequestOutcome::TooOld => return,
         };
         let index = row as usize;

@@ -340,7 +340,7 @@ fn remembered_place(ledger: &Ledger, row: Option<u32>, entry: &Entry<'_>) -> Res
         // A refusal holds only for the same body.
         RequestOutcome::Refused(_, body) if body != hash::body(entry.tx, entry.participants, &[]) => Ok(None),
         // No refusal is predicted, and a request below the window is refused too.
-        RequestOutcome::Refused(..) | RequestOutcome::TooOld => Err(Unsure),
+        RequestOutcome::Refused(..) | RequestOutcome::Foreign(_) | RequestOutcome::TooOld => Err(Unsure),
     }
 }
 

@@ -436,12 +436,30 @@ impl Ledger {
             DetailedOutcome::Numbered(order) | DetailedOutcome::Repeated(order) => RequestOutcome::Answered(order),
             // The backlog is about to get room, so a retry must be evaluated afresh.
             DetailedOutcome::Refused(Why::NoRoomYet { .. }) => return verdict,
-            DetailedOutcome::Refused(why) => {
-                RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data))
-            }
+            DetailedOutcome::Refused(why) => self.refusal_to_remember(why, entry, data),
         };
         self.sessions.remember(row, entry.request, remembered);
         verdict
+    }
+
+    /// R-SENDER: a server may answer the repeat of another principal's transaction with its place. So that refusal must
+    /// last only as long as the record, like an answer. The id may get another place later, or the data may be the same.
+    #[cold]
+    fn refusal_to_remember(&self, why: Why, entry: &Entry<'_>, data: &[u8]) -> RequestOutcome {
+        let is_foreign = |order: &OrderNo| self.record(*order).is_some_and(|record| self.is_foreign(record, entry));
+        if why == Refusal::TxDiffers.into()
+            && !entry.request.is_in_order()
+            && let Some(order) = self.by_tx(entry.tx).filter(is_foreign)
+        {
+            return RequestOutcome::Foreign(order);
+        }
+        RequestOutcome::Refused(why, hash::body(entry.tx, entry.participants, data))
+    }
+
+    /// R-SENDER: whether an entry may not repeat this record, because another principal has sent it.
+    #[inline]
+    fn is_foreign(&self, record: Record<'_>, entry: &Entry<'_>) -> bool {
+        record.is_of_other_than(entry.principal) && self.data.rules.keeps_senders_apart()
     }
 
     /// The outcome that the session remembers for a request; `None` if it must be evaluated afresh. Changes nothing.
@@ -467,6 +485,10 @@ impl Ledger {
                 Some(record) if record.matches(tx, participants, data) => Ok(order),
                 Some(_) => Err(Refusal::RequestDiffers.into()),
             }),
+            RequestOutcome::Foreign(order) => match self.records.record(order) {
+                None => Some(Err(Refusal::WindowExceeded.into())),
+                Some(record) => (record.tx() == tx).then_some(Err(Refusal::TxDiffers.into())),
+            },
             // A refusal holds only for the same body.
             RequestOutcome::Refused(why, body) => (hash::body(tx, participants, data) == body).then_some(Err(why)),
         }
@@ -576,8 +598,7 @@ impl Ledger {
             return DetailedOutcome::Refused(Refusal::WindowExceeded.into());
         };
         // R-SENDER: another principal is refused whatever it sends, or it could test its guesses of the data.
-        let is_foreign = record.is_of_other_than(entry.principal) && self.data.rules.keeps_senders_apart();
-        if is_foreign || !record.matches(entry.tx, entry.participants, data) {
+        if self.is_foreign(record, entry) || !record.matches(entry.tx, entry.participants, data) {
             return DetailedOutcome::Refused(Refusal::TxDiffers.into());
         }
         self.counters.txs_repeated += 1;

@@ -175,6 +175,40 @@ fn a_right_guess_of_another_senders_data_is_refused(bench: &mut Bench) -> bool {
     send(2) == DetailedOutcome::Refused(ordain_types::Refusal::TxDiffers.into())
 }
 
+#[test]
+fn the_refusal_of_another_senders_id_ends_with_its_record() {
+    let mut bench = Bench::requiring(Features::LATEST);
+    let session = |principal| SessionId { created: Timestamp::new(1), nonce: principal };
+    let send = |bench: &mut Bench, principal: u64| {
+        let ids = SERVICE.get().to_le_bytes();
+        let entry = Entry {
+            ts: bench.wait(Span::millis(1)),
+            principal: ordain_types::Principal::new(principal),
+            session: session(principal),
+            request: RequestNo::new(1),
+            tx: TxId::new([7; 16]),
+            participants: Participants::new(&ids),
+        };
+        bench.ledger.judge(&entry, IdShare::ALL, b"yes")
+    };
+    let differs = DetailedOutcome::Refused(ordain_types::Refusal::TxDiffers.into());
+    let too_old = DetailedOutcome::Refused(ordain_types::Refusal::WindowExceeded.into());
+    let DetailedOutcome::Numbered(place) = send(&mut bench, 11) else { panic!("the id is new") };
+    assert_eq!(send(&mut bench, 12), differs);
+    // The session must keep the place through a snapshot.
+    bench.ledger.move_into(bench.ledger.capacity, None);
+    assert_eq!(send(&mut bench, 12), differs);
+
+    while bench.ledger.has_id(TxId::new([7; 16])) {
+        bench.send(SERVICE);
+    }
+    assert_eq!(send(&mut bench, 12), too_old, "only the archive can tell whether the data is the same");
+    assert!(matches!(send(&mut bench, 13), DetailedOutcome::Numbered(_)), "a repeat without a token");
+    assert_eq!(send(&mut bench, 12), too_old, "a server must not answer with the second place");
+    let remembered = bench.ledger.in_session(ordain_types::Principal::new(12), session(12), RequestNo::new(1));
+    assert_eq!(remembered, crate::InSession::Placed(place));
+}
+
 fn empty_buffers_make_room_for_a_quota(bench: &mut Bench) -> bool {
     bench.command(Command::Archives(Health::Working));
     let add = |quota: usize| Change::Add { quota: quota as u64, seen: u64::MAX };

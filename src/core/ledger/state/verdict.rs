@@ -110,7 +110,7 @@ pub enum Lookup {
 pub enum InSession {
     /// Nothing. A copy may still be numbered.
     Open,
-    /// It has this place, whose record may be past retention.
+    /// Its id has this place, whose record may be past retention.
     Placed(OrderNo),
     /// No copy will be numbered.
     Refused,

@@ -104,8 +104,8 @@ impl Checks {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
             Refusal::WindowExceeded => {
                 // Its record is gone, or later requests of its session have pushed it out.
-                let has_left_window =
-                    self.model.answer(&key).is_some_and(|order| order < retained_from) || workload.is_overtaken(&key);
+                let place = self.model.answer(&key).or(self.model.foreign_place(&key));
+                let has_left_window = place.is_some_and(|order| order < retained_from) || workload.is_overtaken(&key);
                 // It may have a place that is no longer retained, or its id has a place and its sender may lack the
                 // right, or its server the room.
                 let is_late = since.is_some_and(|since| since.get() + 1 < retained_from)

@@ -99,6 +99,8 @@ struct Session {
     last_position: u64,
     highest: u64,
     outcomes: BTreeMap<u64, Result<u64, (Expected, Body)>>,
+    /// R-SENDER: for each request that was refused for it, the number of another sender's transaction with its id.
+    foreign: BTreeMap<u64, u64>,
 }
 
 /// The reference ledger.
@@ -239,6 +241,17 @@ impl Model {
         is_foreign && !is_in_order(key) && self.was_refused(key, record.body.tx, Refusal::TxDiffers, 0)
     }
 
+    /// R-SENDER: the number of another sender's transaction, if a request was last refused for having its id.
+    pub(super) fn foreign_place(&self, key: &Key) -> Option<u64> {
+        self.sessions.get(&(key.principal, key.session))?.foreign.get(&key.request).copied()
+    }
+
+    /// R-SENDER: whether a principal may not repeat the transaction with this number.
+    fn is_foreign(&self, order: u64, principal: u64) -> bool {
+        let sender = self.record(order).and_then(|record| record.sender);
+        self.data.keeps_senders_apart && sender.is_some_and(|sender| sender != principal)
+    }
+
     /// How many sessions have begun and were not ended.
     pub(super) fn sessions(&self) -> usize {
         self.sessions.values().filter(|held| !held.ended).count()
@@ -371,6 +384,14 @@ impl Model {
             self.tally.out_of_turn += 1;
             return Expected::Refused(Refusal::RequestDiffers);
         }
+        if let Some(order) = self.foreign_place(&key) {
+            if order < self.retained_from() {
+                return Expected::Refused(Refusal::WindowExceeded);
+            }
+            if self.record(order).is_some_and(|record| record.body.tx == body.tx) {
+                return Expected::Refused(Refusal::TxDiffers);
+            }
+        }
         match held.outcomes.get(&request) {
             Some(Ok(order)) => {
                 let order = *order;
@@ -393,7 +414,12 @@ impl Model {
             Expected::Ended | Expected::Refused(Refusal::Overloaded) => return outcome,
             Expected::Refused(_) | Expected::Backlogged(_) => Err((outcome, body.clone())),
         };
+        let is_conflict = outcome == Expected::Refused(Refusal::TxDiffers) && !is_in_order(&key);
+        let place = self.by_tx.get(&body.tx.bytes()).copied();
+        let foreign = place.filter(|order| is_conflict && self.is_foreign(*order, principal));
         if let Some(held) = self.sessions.get_mut(&(principal, session)) {
+            held.foreign.remove(&request);
+            held.foreign.extend(foreign.map(|order| (request, order)));
             held.highest = held.highest.max(request);
             held.outcomes.insert(request, remembered);
         }
@@ -427,9 +453,8 @@ impl Model {
     fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Expected {
         let earlier_place = self.by_tx.get(&body.tx.bytes()).copied();
         if let Some(order) = earlier_place.filter(|order| *order >= self.retained_from()) {
-            let is_foreign =
-                |record: &Record| self.data.keeps_senders_apart && record.sender.is_some_and(|it| it != principal);
-            let same = self.record(order).is_some_and(|record| record.body == *body && !is_foreign(record));
+            let same =
+                self.record(order).is_some_and(|record| record.body == *body) && !self.is_foreign(order, principal);
             return if same { Expected::Repeated(order) } else { Expected::Refused(Refusal::TxDiffers) };
         }
         if self.is_too_late(earlier_place) {
