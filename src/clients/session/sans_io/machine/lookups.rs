@@ -277,9 +277,13 @@ impl Machine {
 
     /// Sends the requests that the ledger has not refused yet, since no server has answered their lookups.
     fn leave_to_ledger(&mut self) {
-        for lookup in self.lookups.open.clone() {
-            if let IfAbsent::SendTo(target) = lookup.if_absent {
-                self.resend(lookup.slot, target);
+        let mut kept = 0;
+        for _ in 0..self.lookups.open.len() {
+            let lookup = self.lookups.open[kept];
+            match lookup.if_absent {
+                // This ends the lookup, so the next one takes its place in the queue.
+                IfAbsent::SendTo(target) => self.resend(lookup.slot, target),
+                _ => kept += 1,
             }
         }
     }
@@ -309,7 +313,8 @@ impl Machine {
             ToClient::Refused(refused) => refused.request,
             _ => return,
         };
-        let Some(&lookup) = self.lookups.open.iter().find(|lookup| lookup.request == request) else { return };
+        let Some(index) = self.lookups.open.iter().position(|lookup| lookup.request == request) else { return };
+        let lookup = self.lookups.open[index];
         let slot = lookup.slot;
         match reply {
             _ if let IfAbsent::SendTo(target) = lookup.if_absent
@@ -325,7 +330,8 @@ impl Machine {
             _ => {}
         }
         let is_present_server = server == self.lookups.server && !self.lookups.is_pausing;
-        match self.lookups.open.iter_mut().find(|lookup| lookup.request == request) {
+        // If the lookup is still open, it has not moved back. Searching the whole queue would take quadratic time.
+        match self.lookups.open.iter_mut().take(index + 1).find(|lookup| lookup.request == request) {
             // The place counts only once the servers have checked a later landmark.
             Some(open) if self.pool.get(slot).has_new_landmark => {
                 self.lookups.begun += 1;
