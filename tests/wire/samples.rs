@@ -357,7 +357,8 @@ pub(crate) fn to_server() -> Vec<(&'static str, Vec<u8>)> {
         backlog("BACKLOG ack", Action::Change(Change::Ack { seq: ParticipantSeq::new(50) })),
         message("FIND", |body| {
             let landmark = Landmark { order: OrderNo::new(6), stamp: 0x708 };
-            let (request, after) = (RequestNo::new(41), OrderNo::new(5));
+            let request = RequestNo::new(41);
+            let after = OrderNo::new(5);
             let find = Find { request, tx: TxId::new([1; 16]), contents: Contents([2; 16]), after, landmark, depth: 3 };
             find.put(body).unwrap();
         }),

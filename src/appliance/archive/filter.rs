@@ -60,8 +60,11 @@ impl Filter {
 
     pub(crate) fn of<F: Files>(segment: &mut Segment<'_, F>) -> Result<Self, Fault> {
         let mut filter = BloomFilter::new(BITS_PER_KEY, segment.key_count());
-        segment.each_id_hash(|hash| _ = filter.insert_hash(Key::of_id(hash).0))?;
-        segment.each_participant(|id| _ = filter.insert_hash(Key::of_participant(id).0))?;
+        let mut insert = |key: Key| {
+            filter.insert_hash(key.0);
+        };
+        segment.each_id_hash(|hash| insert(Key::of_id(hash)))?;
+        segment.each_participant(|id| insert(Key::of_participant(id)))?;
         Ok(Self::Ready(filter))
     }
 }
