@@ -273,3 +273,16 @@ def test_the_bank_gets_its_keys_and_registers_its_shards(shell, code):
     servers = "--servers 127.0.0.1:7101,127.0.0.1:7103,127.0.0.1:7105"
     shell.run(f"ordain order {servers} --key teller-1.key --participants 1 --data transfer")
     assert re.search(r"^ *1 ", shell.run(f"ordain participant list {servers} --key shard-1.key"), re.MULTILINE)
+
+
+@claims("docs/develop/services.md", "import json, os", "python3 -m venv", "for shard in", "{1: ", "kill $(jobs")
+def test_the_bank_on_three_shards_runs_as_it_is_typed(shell, code):
+    program, start, pay, printed, end = code
+    (shell.folder / "bank.py").write_text(program)
+    shell.run(f"{start.strip()} &")
+    shell.paste_export()
+    replicas, *payments = pay.splitlines()
+    shell.run(replicas)
+    assert "".join(map(shell.run, payments)) == printed
+    shell.run(end)
+    until(lambda: not shell.run("jobs -r"))
