@@ -148,17 +148,17 @@ pub enum RemovedRule {
     AdmitAmidPieces,
     /// R-LONG: long requests may fill all that the ring has for transactions (S342).
     LongDataFillsRing,
-    /// R-JOIN: all servers share one buffer (S344).
+    /// R-PIECES: all servers share one buffer (S344).
     OneJoinBuffer,
-    /// R-JOIN: a first piece does not reset its buffer (S344).
+    /// R-PIECES: a first piece does not reset its buffer (S344).
     FirstPieceAppends,
-    /// R-JOIN: an epoch change empties the buffers (S345).
+    /// R-PIECES: an epoch change empties the buffers (S345).
     EpochEmptiesJoins,
-    /// R-JOIN: a snapshot omits the buffers (S346).
+    /// R-PIECES: a snapshot omits the buffers (S346).
     SnapshotWithoutJoins,
-    /// R-JOIN: a snapshot reads the buffers as they are later, and not as they were when it began (S346).
+    /// R-PIECES: a snapshot reads the buffers as they are later, and not as they were when it began (S346).
     SnapshotOfLaterJoins,
-    /// R-JOIN: a successor keeps the buffers (S346).
+    /// R-PIECES: a successor keeps the buffers (S346).
     SuccessorKeepsJoins,
     /// R-FIT: cursors are dropped for a transaction that exceeds half of their quota (S347).
     DropForOversized,

@@ -246,9 +246,9 @@
 //! | S340 | a stream is cut amid the pieces of long data, and the rest is stamped again | R-LONG | `scenarios`, `mutations` |
 //! | S341 | pieces are stamped again into a ring that delivers nothing | R-LONG, R-ROOM | `scenarios` |
 //! | S342 | one writer floods a server with long data | R-LONG | `scenarios` |
-//! | S344 | the pieces of two servers interleave, or a server dies between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
-//! | S345 | epochs are installed between two pieces | R-JOIN | `scenarios`, `mutations` |
-//! | S346 | a snapshot or a successor begins between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
+//! | S344 | the pieces of two servers interleave, or a server dies between two pieces | R-PIECES | `protocol::ledger`, `mutations` |
+//! | S345 | epochs are installed between two pieces | R-PIECES | `scenarios`, `mutations` |
+//! | S346 | a snapshot or a successor begins between two pieces | R-PIECES | `protocol::ledger`, `mutations` |
 //! | S347 | long data meets a small quota, or a small `retain_data` | R-FIT | `protocol::ledger`, `mutations` |
 //! | S348 | the longest data goes over a link of 100 Mbit/s, after a quiet time | R-BURST | `timed` |
 //! | S349 | a member returns from a pause, and wants a stream while it lacks many frames | R-LEAD | `scenarios` |

@@ -1,4 +1,4 @@
-//! R-JOIN: joins the pieces of long data, which a server stamps as commands before the transaction itself.
+//! R-PIECES: joins the pieces of long data, which a server stamps as commands before the transaction itself.
 //!
 //! **Why a buffer for each server.** The order interleaves the streams, and so the pieces of different servers. One
 //! server's pieces never interleave, since it stamps all of a request in one step.

@@ -122,7 +122,7 @@ impl<W: Copy> Replica<W> {
         self.acknowledge();
         // The peers' suspicions and requests were for the old epoch, and would begin the next change at once.
         self.state.peers.forget_statuses();
-        // R-JOIN: the ledger's join buffers stay. Each server gets here at another point of the order.
+        // R-PIECES: the ledger's join buffers stay. Each server gets here at another point of the order.
         mutate!(EpochEmptiesJoins in self.settings.mutation() => self.ledger.forget_pieces());
     }
 

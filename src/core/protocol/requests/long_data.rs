@@ -1,7 +1,7 @@
 //! R-LONG: admits and stamps a request whose data is longer than an entry can carry.
 //!
 //! **How.** The leading pieces become commands, and the last piece is the data of an ordinary entry, the
-//! *continuation*. The ledger joins them (R-JOIN). Only the continuation is in the in-flight table, so retries, flow
+//! *continuation*. The ledger joins them (R-PIECES). Only the continuation is in the in-flight table, so retries, flow
 //! control and the answer see one request.
 //! **Why pieces.** Repair, the reorder buffer and loss probes all assume that a frame fits a datagram.
 //! **Invariants**: no other request's pieces come between those of one request. All are stamped in one step, and

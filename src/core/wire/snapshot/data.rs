@@ -277,7 +277,7 @@ impl RecordDataRow {
     }
 }
 
-/// The next bytes of a server's join buffer, which has the leading pieces of long data (R-JOIN).
+/// The next bytes of a server's join buffer, which has the leading pieces of long data (R-PIECES).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JoinRow {
     /// The server that has stamped the pieces.

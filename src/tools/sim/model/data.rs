@@ -1,5 +1,5 @@
 //! Data and registered participants in the reference ledger (R-DATA, R-BACKLOG, R-CURSOR, R-DROP, R-ARCHIVED,
-//! R-JOIN, R-FIT).
+//! R-PIECES, R-FIT).
 //!
 //! A backlog here is only its cursors' positions in its participant's sequence: the model never drops a transaction.
 use std::collections::BTreeMap;
