@@ -30,10 +30,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ordain::{
-    Ask, Client, Cluster, Forward, Identity, LocalCluster, NodeId, Options, OrderNo, Participant, Principal, Response,
-    SendError, Span, SubmitError, TxId,
+    Ask, Client, Cluster, Forward, ForwardKey, Identity, LocalCluster, NodeId, Options, OrderNo, Participant,
+    Principal, Response, SendError, Span, SubmitError, TxId,
 };
-use ordain_wire::auth::ForwardKey;
 
 const PARTICIPANTS: u32 = 8;
 const TX_HOSTS: u64 = 4;
