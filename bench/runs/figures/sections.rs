@@ -263,8 +263,6 @@ fn failover(run: &Run<'_>) -> Text {
         ("etcd, synced to disk", etcd_rates(run)?, &found.etcd),
         ("NATS JetStream, not synced", jetstream::sustained(run.disk, run.stretch, run.rounds)?, &found.jetstream),
     ];
-    let rows = systems.iter().map(|(label, rates, _)| row(label, rates, &[("per_s", 1.0)]));
-    let rates = table("at full load, with all servers up | transactions per second", rows)?;
     let rows = systems.iter().map(|(label, rates, rounds)| {
         Ok(format!(
             "{label} | {} | {}",
@@ -278,7 +276,7 @@ fn failover(run: &Run<'_>) -> Text {
     fs::write(run.images.join("failover.svg"), found.svg()?)?;
     let plot =
         "![Requests completed per 10 ms while a server fails: Ordain, etcd and NATS JetStream](../images/failover.svg)";
-    Ok(format!("{pauses}\n\n{plot}\n\n{rates}"))
+    Ok(format!("{pauses}\n\n{plot}"))
 }
 
 fn crashes(run: &Run<'_>) -> Text {

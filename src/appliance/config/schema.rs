@@ -380,8 +380,8 @@ settings! {
         /// comparisons, `always` sends it to all, and `off` neither retransmits nor relays it.
         redundancy: Redundancy = "missing", Local, Kind::Choice(Redundancy::WORDS);
         /// The retransmission timeout. With `none`, it is the time that the peer's recent acknowledgements took, plus
-        /// `ack_delay`. On a lossless network, `8ms` saves 8 % of the median latency and 5 % of CPU time, but adds up
-        /// to 16 ms to the pause after a crash.
+        /// `ack_delay`. On a lossless network, `8ms` saves a little latency and CPU time, but adds up to 16 ms to the
+        /// pause after a crash.
         eta: Option<Span> = "none", Told, Kind::DurationOrNone { min: 100_000, max: SECOND };
         /// The heartbeat interval of an idle server.
         beat: Span = "10ms", Local, Kind::Duration { min: 100_000, max: SECOND };
