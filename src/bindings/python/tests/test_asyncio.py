@@ -234,3 +234,18 @@ assert all(hasattr(ordain, name) for name in ordain.__all__)
 assert "asyncio" in sys.modules
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_a_child_that_is_forked_during_the_import_of_asyncio_can_use_it():
+    program = """
+import os, signal, sys, threading, ordain
+threading.Thread(target=lambda: ordain.AsyncClient).start()
+while "asyncio" not in sys.modules:
+    pass
+if not (child := os.fork()):
+    signal.alarm(30)
+    ordain.AsyncClient
+    os._exit(0)
+assert os.waitpid(child, 0)[1] == 0
+"""
+    subprocess.run([sys.executable, "-W", "ignore", "-c", program], check=True, timeout=60)

@@ -23,6 +23,7 @@ from ._errors import (
     StoreError,
     UnavailableError,
 )
+from ._fork import importing as _importing
 from ._lists import OutcomeIterator
 from ._native import Batch, Outcome, Place, Reply, Transaction, principal
 from ._outcomes import Outcomes
@@ -38,7 +39,8 @@ else:
         # Only the classes for asyncio are missing. Importing asyncio takes longer than all the rest.
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from . import _async_outcomes, _asyncio
+        with _importing:
+            from . import _async_outcomes, _asyncio
 
         found = globals()[name] = getattr(_async_outcomes if name == "AsyncOutcomes" else _asyncio, name)
         return found

@@ -1,11 +1,14 @@
 """Gives the classes for asyncio a new start in a forked child. The native objects see to themselves."""
 
 import os
+import threading
 import weakref
 
 _objects: "weakref.WeakSet[PerProcess]" = weakref.WeakSet()
 # Freeing the parent's tasks would run their `finally` blocks in the child, and log that they were pending.
 _parents_state: list[object] = []
+# A fork waits while another thread loads these classes, because the child would wait for that import for ever.
+importing = threading.RLock()
 
 
 class PerProcess:
@@ -30,3 +33,4 @@ def _begin_in_child() -> None:
 
 
 os.register_at_fork(after_in_child=_begin_in_child)
+os.register_at_fork(before=importing.acquire, after_in_parent=importing.release, after_in_child=importing.release)
