@@ -25,7 +25,7 @@ const BITS_PER_KEY: usize = 32;
 pub(crate) enum Filter {
     #[default]
     Due,
-    /// The file is too old for the memory, or its index could not be read.
+    /// The file is too old for the memory.
     Absent,
     Ready(BloomFilter),
 }

@@ -147,11 +147,13 @@ impl<F: Files> Store<F> {
                 if made_files == FILTERS_AT_ONCE || made_bytes >= FILTER_BYTES_AT_ONCE {
                     return;
                 }
-                // Whoever needs the file will meet the same fault, and deal with it.
-                let filter = self.look_into(index, |segment, _| Filter::of(segment)).unwrap_or(Filter::Absent);
-                made_files += 1;
-                made_bytes += filter.bytes();
-                *self.history.in_use.filter_mut(index) = filter;
+                // After a fault, the filter stays due until the next file is closed. If the fault lasts, whoever needs
+                // the file will meet it, and deal with it.
+                if let Ok(filter) = self.look_into(index, |segment, _| Filter::of(segment)) {
+                    made_files += 1;
+                    made_bytes += filter.bytes();
+                    *self.history.in_use.filter_mut(index) = filter;
+                }
             }
             let filter = self.history.in_use.filter_mut(index);
             bytes += filter.bytes();

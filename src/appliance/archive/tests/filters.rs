@@ -64,6 +64,28 @@ fn a_search_opens_only_the_files_that_may_have_its_id_or_its_participant() {
 }
 
 #[test]
+fn a_file_that_was_unreadable_for_a_moment_gets_its_filter_later() {
+    let files = Memory::default();
+    let oldest = put_file(&files, kept, 1..=PER_FILE);
+    for file in 1..2 * FILES {
+        put_linked(&files, kept, file * PER_FILE + 1..=(file + 1) * PER_FILE);
+    }
+    // There are too many files for all filters to be made at the start.
+    let mut server = Server::new(&files, 1 << 30, None, 2 * LAST);
+    files.set_unreadable(Some((oldest, 0..u64::MAX, nix::libc::EMFILE)));
+    server.wait(5);
+    server.wait(5);
+    files.set_unreadable(None);
+    let [unknown, _] = by_id(u64::MAX);
+    let (_, without_filter) = search(&files, &mut server, unknown);
+
+    server.append(2 * LAST + 1);
+    server.wait(601);
+    let (_, with_filter) = search(&files, &mut server, unknown);
+    assert!(with_filter < without_filter, "{with_filter} reads, and {without_filter} before");
+}
+
+#[test]
 fn files_that_are_too_old_for_the_memory_of_the_filters_are_opened() {
     // A filter of these files has 64 bytes, so the newest 99 get one.
     let (files, mut server) = many_files(100 * 64);
