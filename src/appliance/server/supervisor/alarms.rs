@@ -758,10 +758,9 @@ const fn fix(why: Refusal) -> &'static str {
         }
         Refusal::Version => "clients use an incompatible version; use the client library from this release",
         Refusal::WindowExceeded => {
-            "requests arrived too late for the server to tell whether they are duplicates. If the cluster was just \
-             restored, they may be retries of lost transactions. Otherwise, look for a slow network or for clients \
-             with too many requests in flight. To give clients more time to retry, raise ledger.retain_entries or \
-             archive.size"
+            "requests were older than the ids in memory, so their clients look them up in the archive. That is \
+             harmless unless the clients report errors, as retries of lost transactions do after a restore. To give \
+             clients more time to retry, raise ledger.retain_entries or archive.size"
         }
         Refusal::SessionUnknown => {
             "clients used sessions that had expired (ledger.session_ttl); these clients will \
