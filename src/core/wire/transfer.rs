@@ -60,7 +60,8 @@ impl Density {
     }
 
     fn fitting(&self, bytes: u64) -> u64 {
-        (self.positions * bytes / self.bytes.max(1)).clamp(1, STRIDE_MAX)
+        // Rounding down would leave much of a datagram empty if only a few positions fit.
+        ((self.positions * bytes + self.bytes / 2) / self.bytes.max(1)).clamp(1, STRIDE_MAX)
     }
 }
 

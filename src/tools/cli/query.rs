@@ -231,7 +231,7 @@ impl<'a> Listing<'a> {
     }
 
     fn lookup(&self) -> Lookup {
-        let from = self.next.unwrap_or(1);
+        let from = self.next.unwrap_or(0);
         match self.participant {
             Some(id) => Lookup::Participant(id, ParticipantSeq::new(from)),
             None => Lookup::Order(OrderNo::new(from)),

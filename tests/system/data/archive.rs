@@ -27,11 +27,15 @@ fn dir(cluster: &Cluster, id: u8) -> PathBuf {
 
 /// Sends these transactions to the participant, 32 at a time, and returns their results by number.
 fn try_send(client: &mut Client, numbers: RangeInclusive<u64>) -> Vec<Result<Place, SendError>> {
+    try_send_sized(client, numbers, LEN)
+}
+
+fn try_send_sized(client: &mut Client, numbers: RangeInclusive<u64>, len: usize) -> Vec<Result<Place, SendError>> {
     let mut results = Vec::new();
     for some in numbers.collect::<Vec<_>>().chunks(32) {
         for number in some {
             let ask = Ask { tx: tx_id(*number), participants: &[AWAY], depth: 0, user: *number };
-            while let Err(error) = client.try_send(&ask, &data_of(*number, LEN)) {
+            while let Err(error) = client.try_send(&ask, &data_of(*number, len)) {
                 assert!(matches!(error, SendError::Submit(_)), "{error}");
                 client.poll(Span::millis(1)).unwrap();
             }
@@ -542,18 +546,37 @@ fn a_repeat_without_a_token_gets_its_place_while_memory_has_only_its_id() {
 /// A reader asks for many pages at once. If each of them began a read of its own, those reads would overlap.
 #[test]
 fn a_query_over_the_archive_makes_the_server_read_it_once() {
-    const COUNT: u64 = 40_000;
-    let cluster = Cluster::start_with(1, &[&SMALL[..], &["archive.size=64MiB"]].concat());
-    send(&mut connect(&cluster, "local"), 1..=COUNT);
-    wait_archived(&cluster, 1, COUNT - RETAINED);
-    let bytes_read = || -> u64 {
-        let counters = fs::read_to_string(format!("/proc/{}/io", cluster.pid(1))).unwrap();
-        counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
-    };
-    let before = bytes_read();
-    let printed = run(&cluster, "query stream --from 1 --config ordain.toml --timeout 60s", 0, "");
-    assert_eq!(printed.lines().count() as u64, COUNT);
-    let read = bytes_read() - before;
-    let stored = COUNT * (LEN as u64 + 100);
-    assert!((stored / 2..2 * stored).contains(&read), "{read} bytes were read for about {stored}");
+    for (count, len) in [(40_000, LEN), (10_000, 1_000), (5_000, 2_000)] {
+        let settings = ["archive.size=64MiB", "ledger.profile=laptop", "write.data_max=2000"];
+        let cluster = Cluster::start_with(1, &[&SMALL[..], &settings].concat());
+        assert!(try_send_sized(&mut connect(&cluster, "local"), 1..=count, len).iter().all(Result::is_ok));
+        wait_archived(&cluster, 1, count - RETAINED);
+        let bytes_read = || -> u64 {
+            let counters = fs::read_to_string(format!("/proc/{}/io", cluster.pid(1))).unwrap();
+            counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+        };
+        let before = bytes_read();
+        let printed = run(&cluster, "query stream --from 1 --config ordain.toml --timeout 60s", 0, "");
+        assert_eq!(printed.lines().count() as u64, count);
+        let read = bytes_read() - before;
+        let stored = count * (len as u64 + 100);
+        assert!((stored / 2..2 * stored).contains(&read), "{read} bytes were read for about {stored}");
+    }
+}
+
+#[test]
+fn a_query_without_a_first_number_begins_in_the_longest_archive() {
+    let mut cluster = Cluster::start_with(3, &[&SMALL[..], &["archive.size=1MiB"]].concat());
+    restart_unchecked(&mut cluster, 3, &[&SMALL[..], &["archive.size=2MiB"]].concat());
+    send(&mut connect(&cluster, "local"), 1..=15_000);
+    for id in 1..=3 {
+        wait_status(&cluster, id, |it| it["archive"]["oldest"].as_u64() > Some(1) && it["archive"]["synced"] == 15_000);
+    }
+    for query in ["stream", "participant 7"] {
+        let line = format!("query {query} --limit 1 --json --config ordain.toml --timeout 60s");
+        let printed = run(&cluster, &line, 0, "are past retention");
+        let record = printed.lines().find(|line| line.starts_with('{')).unwrap();
+        let first = serde_json::from_str::<serde_json::Value>(record).unwrap()["order"].as_u64();
+        wait_status(&cluster, 1, |it| it["archive"]["oldest"].as_u64() > first);
+    }
 }

@@ -49,7 +49,7 @@ impl Reader {
         let mut until = clock::monotonic().plus(silence_max);
         while answered < queries.len() && clock::monotonic() < until {
             let answered_before = answered;
-            let heard = self.receive(until, &mut |_, view| {
+            let heard = self.receive(until, &mut |_, view, _| {
                 let Some(asked) = queries.iter().position(|query| query.id == view.id()) else { return };
                 let mut joiner = Joiner::default();
                 let mut records = Vec::new();

@@ -73,8 +73,8 @@ impl RangeRead {
     }
 
     /// Handles a page, and appends the records whose turn has come to `whole`. The range ends early where the server's
-    /// records end, or where retention has overtaken the reader.
-    pub(super) fn on_page(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
+    /// records end, or where retention has overtaken the reader. `data_len` bytes of data have come with the records.
+    pub(super) fn on_page(&mut self, now: LocalTime, view: &RecordsView<'_>, data_len: usize, whole: &mut Vec<Record>) {
         let page = view.page();
         if view.id() != self.id {
             return;
@@ -84,7 +84,7 @@ impl RangeRead {
             self.transfer.set_end(self.transfer.next());
             return;
         }
-        self.keep(now, view, whole);
+        self.keep(now, view, data_len, whole);
         if !page.more && page.next <= self.transfer.end() {
             self.last = Some(page.next);
             self.transfer.set_end(page.next);
@@ -106,7 +106,7 @@ impl RangeRead {
     }
 
     /// Keeps a page, and appends the records whose turn has come. A page that does not add up counts as lost.
-    fn keep(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
+    fn keep(&mut self, now: LocalTime, view: &RecordsView<'_>, data_len: usize, whole: &mut Vec<Record>) {
         let range = view.page().from..view.page().next;
         let mut joined = self.join(view);
         if joined.is_err() {
@@ -121,7 +121,9 @@ impl RangeRead {
         if joined.is_err() || !has_each_number {
             return;
         }
-        let bytes = self.joined.iter().map(|record| RECORD_HEAD_LEN + RECORD_PART_LEN * record.parts.len()).sum();
+        let record_len = |record: &Record| RECORD_HEAD_LEN + RECORD_PART_LEN * record.parts.len();
+        // The data must count. Otherwise each query asks for many pages, and the server reads in many places at once.
+        let bytes = self.joined.iter().map(record_len).sum::<usize>() + data_len;
         if let Some(slot) = self.transfer.arrived(now, range, bytes) {
             std::mem::swap(&mut self.slots[slot], &mut self.joined);
         }

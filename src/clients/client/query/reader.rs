@@ -27,6 +27,8 @@ const SLOTS_MIN: usize = 16;
 const SLOTS_MAX: usize = 4_096;
 /// The most refusals of earlier queries that are expected. Each can cost a later refused query a round trip.
 const STALE_REFUSALS_MAX: u32 = 16;
+/// How often a read of the oldest records moves on, if retention keeps overtaking it.
+const SKIPS_MAX: u32 = 64;
 /// Maximum number of datagrams that are read in a row, and of queries that share a datagram.
 pub(super) const BATCH: usize = 8;
 
@@ -157,7 +159,8 @@ pub(super) enum Received {
     Backlogs(Backlogs),
 }
 
-type OnPage<'a> = &'a mut dyn FnMut(&mut RangeRead, &RecordsView<'_>);
+/// Takes a page of records, and how many bytes of data have come with it.
+type OnPage<'a> = &'a mut dyn FnMut(&mut RangeRead, &RecordsView<'_>, usize);
 
 impl Reader {
     /// Creates a reader that uses only `server`, or with `None` any server that answers. A call fails after `timeout`
@@ -214,11 +217,27 @@ impl Reader {
 
     /// Appends at most `limit` records to `records`, in order, starting at `lookup`. The result says where to continue.
     /// A page may take many datagrams, so a large `limit` is the fastest. On a long path, that needs a
-    /// `net.core.rmem_max` of 4 MiB.
+    /// `net.core.rmem_max` of 4 MiB. A first number of 0 stands for the oldest record that any server has.
     ///
     /// # Errors
     /// As [`Reader::tx`]; nothing is appended then. Records past retention are no error here: the result reports them.
     pub fn page(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
+        let mut page = self.page_at(lookup, limit, records)?;
+        if lookup != lookup.at(0) {
+            return Ok(page);
+        }
+        // A server may only be able to say where the records begin, because another server has the oldest ones.
+        for _ in 0..SKIPS_MAX {
+            let has_only_skipped = page.gone_below && page.more && page.from == page.next;
+            if !has_only_skipped {
+                return Ok(page);
+            }
+            page = Page { gone_below: true, ..self.page_at(lookup.at(page.next), limit, records)? };
+        }
+        if page.from == page.next { Err(QueryError::Gone { from: page.from }) } else { Ok(page) }
+    }
+
+    fn page_at(&mut self, lookup: Lookup, limit: u16, records: &mut Vec<Record>) -> Result<Page, QueryError> {
         let len_before = records.len();
         let page = self.with_failover(|reader, time_left| {
             records.truncate(len_before);
@@ -343,7 +362,7 @@ impl Reader {
                 copies_sent = copies_sent.saturating_add(1);
             }
             let retry_at = retry.due(self.range_read.transfer.round_trip());
-            let heard = self.receive(give_up_at.min(retry_at), &mut |_, view| {
+            let heard = self.receive(give_up_at.min(retry_at), &mut |_, view, _| {
                 if view.id() == id {
                     page.add(view, records);
                 }
@@ -401,7 +420,10 @@ impl Reader {
             let pieces_before = self.pieces_received();
             self.send_queries(now)?;
             let due = self.range_read.transfer.due().min(until);
-            match self.receive(due, &mut |range_read, view| range_read.on_page(clock::monotonic(), view, records))? {
+            let heard = self.receive(due, &mut |range_read, view, data_len| {
+                range_read.on_page(clock::monotonic(), view, data_len, records);
+            })?;
+            match heard {
                 Received::Refused(refused) if refused.reason == Refusal::Overloaded => {
                     self.range_read.transfer.refused()
                 }
@@ -529,16 +551,16 @@ impl Reader {
                             }
                             heard = Received::Piece;
                         }
-                        Step::Records(records) => {
+                        Step::Records(records, data_len) => {
                             if let Ok(view) = RecordsView::parse(&records) {
-                                on_page(&mut self.range_read, &view);
+                                on_page(&mut self.range_read, &view, data_len);
                             }
                             heard = Received::Pages;
                         }
                     }
                 }
                 ToClient::Records(view) => {
-                    on_page(&mut self.range_read, &view);
+                    on_page(&mut self.range_read, &view, 0);
                     heard = Received::Pages;
                 }
                 ToClient::Backlogs(view) => heard = Received::Backlogs(Backlogs::of(&view)),

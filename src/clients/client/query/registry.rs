@@ -582,7 +582,7 @@ impl Reader {
                 retry.sent(now);
             }
             let due = retry.due(self.range_read.transfer.round_trip());
-            match self.receive(until.min(due), &mut |_, _| {})? {
+            match self.receive(until.min(due), &mut |_, _, _| {})? {
                 Received::Backlogs(reply) if reply.head.id == message.id => {
                     retry.answered(clock::monotonic(), self.range_read.transfer.round_trip_mut());
                     return Ok(Received::Backlogs(reply));

@@ -132,7 +132,7 @@ impl World {
         range_read.begin(7, lookup, 1..u64::MAX);
         while !range_read.is_done() {
             if let Some(bytes) = self.step(&mut range_read) {
-                range_read.on_page(LocalTime::new(self.now), &RecordsView::parse(&bytes).unwrap(), &mut records);
+                range_read.on_page(LocalTime::new(self.now), &RecordsView::parse(&bytes).unwrap(), 0, &mut records);
             }
         }
         assert!(!range_read.has_more());
@@ -188,7 +188,7 @@ fn reader(from: u64) -> impl FnMut(&[u8]) -> Vec<u64> {
     range_read.begin(7, ORDER, from..99);
     move |page| {
         let mut whole = Vec::new();
-        range_read.on_page(NOW, &RecordsView::parse(page).unwrap(), &mut whole);
+        range_read.on_page(NOW, &RecordsView::parse(page).unwrap(), 0, &mut whole);
         numbers(&whole)
     }
 }
@@ -208,7 +208,7 @@ fn falling_behind_retention_ends_the_range() {
     let mut range_read = RangeRead::new(16);
     range_read.begin(7, ORDER, 1..100);
     let mut whole = Vec::new();
-    range_read.on_page(NOW, &RecordsView::parse(&page(7, 90, 93, 200, true).0).unwrap(), &mut whole);
+    range_read.on_page(NOW, &RecordsView::parse(&page(7, 90, 93, 200, true).0).unwrap(), 0, &mut whole);
     assert!(range_read.is_done() && range_read.has_more() && whole.is_empty() && range_read.transfer.next() == 1);
 }
 

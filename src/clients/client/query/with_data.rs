@@ -56,6 +56,8 @@ pub(super) struct WithData {
     pub(super) data: BTreeMap<OrderNo, (Principal, Vec<u8>)>,
     /// How often one of `begun` has grown.
     pub(super) pieces: u64,
+    /// The most bytes that a page has carried.
+    longest_page: usize,
 }
 
 /// What a page of transactions leads to.
@@ -63,13 +65,13 @@ pub(super) enum Step {
     Ignore,
     /// It holds only a part of one transaction: ask for these further parts.
     Continue(Vec<Read>),
-    /// The payload of the equivalent RECORDS.
-    Records(Vec<u8>),
+    /// The payload of the equivalent RECORDS, and how much of a datagram their data takes.
+    Records(Vec<u8>, usize),
 }
 
 impl WithData {
     pub(super) fn new(lookup: Lookup) -> Self {
-        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new(), pieces: 0 }
+        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new(), pieces: 0, longest_page: 0 }
     }
 
     /// The READ that asks for the same as `query`, without the bytes that have come.
@@ -102,6 +104,7 @@ impl WithData {
     pub(super) fn on_page(&mut self, page: &Transactions<'_>, batch_max: usize) -> Step {
         let number = page.from.number;
         let offset = usize::from(page.from.offset);
+        self.longest_page = self.longest_page.max(page.bytes.len());
         if offset > 0 && self.is_of_other_transaction(page) {
             // In a lookup by id, a new transaction may have reused the id between two pieces. The read then starts
             // over. Such a lookup has no position, so it is repeated as it is.
@@ -152,6 +155,7 @@ impl WithData {
         let mut records = vec![0; RECORDS_HEAD_LEN + 2 * bytes.len()];
         let mut writer = RecordsWriter::new(&mut records, page.id);
         let mut whole_len = 0;
+        let mut data_len = 0;
         for (view, end) in split(bytes) {
             let written = writer.push(&view, 0);
             // With that much room, a push fails only if the count of records overflows. `whole_len` then falls short,
@@ -160,6 +164,7 @@ impl WithData {
                 whole_len = end;
             }
             if let Some(sender) = view.sender {
+                data_len += view.data.len();
                 self.data.insert(view.order, (sender, view.data.to_vec()));
             }
         }
@@ -169,7 +174,8 @@ impl WithData {
         }
         let len = writer.finish(&Page { gone_below, ..page.page() });
         records.truncate(len);
-        Step::Records(records)
+        // A long transaction has taken several datagrams, and must not make one seem longer.
+        Step::Records(records, data_len.min(self.longest_page))
     }
 }
 
@@ -201,7 +207,7 @@ mod tests {
         assert!(matches!(receive(&mut reader, 5, 0), Step::Continue(read) if read[0].offset == CUT));
         assert!(matches!(receive(&mut reader, 9, CUT), Step::Continue(read) if read[0].offset == 0));
         assert!(matches!(receive(&mut reader, 9, 0), Step::Continue(read) if read[0].offset == CUT));
-        assert!(matches!(receive(&mut reader, 9, CUT), Step::Records(_)));
+        assert!(matches!(receive(&mut reader, 9, CUT), Step::Records(..)));
         assert_eq!(Vec::from_iter(reader.data), [(OrderNo::new(9), (Principal::new(1), vec![9; 200]))]);
     }
 }
