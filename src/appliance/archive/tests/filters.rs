@@ -65,24 +65,23 @@ fn a_search_opens_only_the_files_that_may_have_its_id_or_its_participant() {
 
 #[test]
 fn a_file_that_was_unreadable_for_a_moment_gets_its_filter_later() {
-    let files = Memory::default();
-    let oldest = put_file(&files, kept, 1..=PER_FILE);
-    for file in 1..2 * FILES {
-        put_linked(&files, kept, file * PER_FILE + 1..=(file + 1) * PER_FILE);
-    }
-    // There are too many files for all filters to be made at the start.
-    let mut server = Server::new(&files, 1 << 30, None, 2 * LAST);
-    files.set_unreadable(Some((oldest, 0..u64::MAX, nix::libc::EMFILE)));
-    server.wait(5);
-    server.wait(5);
+    let close_file_with = |server: &mut Server, order| {
+        server.append(order);
+        server.wait(601);
+    };
+    // A first run shows which name the file will have.
+    let (files, mut server) = many_files(crate::filter::FILTERS_BYTES);
+    close_file_with(&mut server, LAST + 1);
+    let newest = names(&files, Kind::Closed).into_iter().max_by_key(|name| name.last).unwrap();
+
+    let (files, mut server) = many_files(crate::filter::FILTERS_BYTES);
+    files.set_unreadable(Some((newest, 0..u64::MAX, nix::libc::EMFILE)));
+    close_file_with(&mut server, LAST + 1);
     files.set_unreadable(None);
     let [unknown, _] = by_id(u64::MAX);
-    let (_, without_filter) = search(&files, &mut server, unknown);
-
-    server.append(2 * LAST + 1);
-    server.wait(601);
-    let (_, with_filter) = search(&files, &mut server, unknown);
-    assert!(with_filter < without_filter, "{with_filter} reads, and {without_filter} before");
+    assert!(search(&files, &mut server, unknown).1 > 0, "the file has no filter yet");
+    close_file_with(&mut server, LAST + 2);
+    assert_eq!(search(&files, &mut server, unknown).1, 0);
 }
 
 #[test]
