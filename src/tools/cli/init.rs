@@ -165,34 +165,30 @@ fn say_what_follows(args: &Args, config: &Path, is_production: bool) {
     out::note(
         "The archive is on: each server keeps up to seven days of transactions on disk. See [archive] in ordain.toml.",
     );
+    if args.hosts.is_some() {
+        out::note("Copy both files to every host. The key must have mode 600.");
+    }
     if is_production {
-        out::note(format_args!(
-            "Clients have no rights yet. To write a new client key to FILE and grant it access to the participants \
-             (shards) in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
-            ordain_os::shell::path(config)
-        ));
         out::note(format_args!(
             "Initialize each server once before its first start, and never from a startup script. Run this on the \
              server's host, where N is the server's id: ordain new-instance --config {} --id N",
             ordain_os::shell::path(config)
         ));
-    } else {
-        out::note("This cluster is for development: nothing is encrypted, and every key has every right.");
     }
     match args.hosts {
         None => out::note(format_args!(
             "Start each server with this command, where N is the server's id: ordain serve --config {} --id N",
             ordain_os::shell::path(config)
         )),
-        Some(_) if args.dir == Path::new("/etc/ordain") => out::note(
-            "Copy both files to every host (the key must have mode 600). Then run this on each host, where N is the id \
-             of its server: systemctl enable --now ordain@N",
-        ),
-        Some(_) => out::note(format_args!(
-            "Copy both files to every host (the key must have mode 600), and run this on each host: ordain serve \
-             --config {}",
-            ordain_os::shell::path(config)
-        )),
+        Some(_) if args.dir == Path::new("/etc/ordain") => {
+            out::note("Then run this on each host, where N is the id of its server: systemctl enable --now ordain@N");
+        }
+        Some(_) => {
+            out::note(format_args!(
+                "Then run this on each host: ordain serve --config {}",
+                ordain_os::shell::path(config)
+            ));
+        }
     }
     if args.hosts.is_some() {
         let config = ordain_os::shell::path(config);
@@ -201,6 +197,15 @@ fn say_what_follows(args: &Args, config: &Path, is_production: bool) {
             "To check the cluster, send a transaction to a test participant: ordain order --config {config} \
              --participants {id}"
         ));
+    }
+    if is_production {
+        out::note(format_args!(
+            "Clients have no rights yet. To write a new client key to FILE and grant it access to the participants \
+             (shards) in IDS, run: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
+            ordain_os::shell::path(config)
+        ));
+    } else {
+        out::note("This cluster is for development: nothing is encrypted, and every key has every right.");
     }
 }
 
