@@ -135,6 +135,7 @@ impl Client {
         Self::open(py, self.connector.clone().in_order(), self.options, true)
     }
 
+    /// Orders a transaction, and returns its place. `tx` is an id from `new_id`, or a `uuid.UUID`.
     #[pyo3(signature = (tx, participants, data = None, *, history = None, retry_token = None))]
     fn send(
         &self,
@@ -150,6 +151,7 @@ impl Client {
         blocking(tx.py(), || shared.send(&request, check_signals)?.place).map(Place::from)
     }
 
+    /// Like `send`, but returns the first participant's result. After a timeout, repeat it with the same arguments.
     #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
     fn call(
         &self,
@@ -162,6 +164,7 @@ impl Client {
         self.await_call(tx.py(), &arguments.request(WaitFor::Result))
     }
 
+    /// Like `call`, but returns the result of each participant, by its id.
     #[pyo3(signature = (tx, participants, data = None, *, retry_token = None))]
     fn call_all(
         &self,
@@ -280,6 +283,7 @@ impl Client {
         blocking(py, || shared.retry_token(check_signals))
     }
 
+    /// The id for a new transaction, as text. Keep it, and use it for every attempt.
     fn new_id(&self, py: Python<'_>) -> PyResult<String> {
         Self::_id_with(py, &self.retry_token(py)?)
     }

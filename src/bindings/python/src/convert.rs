@@ -104,6 +104,9 @@ pub(crate) fn tx_id(value: &Bound<'_, PyAny>) -> PyResult<TxId> {
         return Ok(id.tx());
     }
     if !value.is_instance(imports.uuid.bind(py))? {
+        if value.is_instance_of::<PyString>() {
+            return Err(PyTypeError::new_err("tx must be a uuid.UUID, since this string is not an id from new_id()"));
+        }
         return Err(wrong_type(value, "tx", "a uuid.UUID or an id from new_id()"));
     }
     let number: u128 = value.getattr(imports.int.bind(py))?.extract()?;

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 
 class OrdainError(Exception):
-    """Any failure of the client. Its text says what to do."""
+    """Any failure of the client. Its text says what to do, and `name` is the code that the manual uses for it."""
 
     code: int = 0
     """A number that never changes."""
@@ -45,7 +45,7 @@ class ClosedError(OrdainError):
 
 
 class OrdainTimeoutError(OrdainError, TimeoutError):
-    """No answer came in time. The transaction may have a place."""
+    """No answer came in time. The transaction may still take effect, so retry it with the same id."""
 
 
 class UnavailableError(OrdainError):
