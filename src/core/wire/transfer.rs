@@ -20,6 +20,8 @@ use super::congestion::{RttEstimator, Transmission, Window};
 pub const STRIDE_MAX: u64 = 1_024;
 /// The window may grow by one chunk for each such part of the shortest round trip.
 const CHUNK_TIME: Span = Span::micros(50);
+/// How many bytes a limited lead has for each chunk that may be in flight. That is several windows of usual datagrams.
+const LEAD_PER_CHUNK: u64 = 10 << 10;
 /// Every datagram holds about this many bytes of a chunk.
 const CHUNK_BYTES_MIN: u64 = super::body_max(super::PAYLOAD_MIN) as u64 - 48;
 
@@ -82,6 +84,8 @@ pub struct Transfer {
     usual: u64,
     chunks_max: u64,
     density: Density,
+    /// How far requests may lead `next`, in positions.
+    lead: u64,
     /// The ranges whose requests have no answer.
     window: Window<Range<u64>>,
 }
@@ -104,6 +108,7 @@ impl Transfer {
             usual,
             chunks_max: slots as u64,
             density: Density::UNKNOWN,
+            lead: u64::MAX,
             window: Window::new(slots, usual, round_trip),
         }
     }
@@ -137,6 +142,13 @@ impl Transfer {
         self.density = Density::UNKNOWN;
     }
 
+    /// Keeps the requests close to the first missing position, for a sender that holds little in memory. Positions have
+    /// `mean_len` bytes there. A length of 0 lifts the limit.
+    pub fn limit_lead(&mut self, mean_len: u64) {
+        self.lead =
+            (self.chunks_for_path() * LEAD_PER_CHUNK).checked_div(mean_len).map_or(u64::MAX, |lead| lead.max(1));
+    }
+
     /// The sender has refused a request because too many wait there.
     pub fn refused(&mut self) {
         self.chunks_max = self.chunks_max.min(self.window.in_flight() * 3 / 4).max(1);
@@ -164,9 +176,7 @@ impl Transfer {
 
     /// The next range to request, and whether it is a retransmission. Call it until it returns `None`.
     pub fn request(&mut self, now: LocalTime) -> Option<(Range<u64>, bool)> {
-        // A longer path needs more chunks in flight for the same rate.
-        let for_distance = self.window.base_round_trip().get() / CHUNK_TIME.get();
-        self.window.ceiling = (self.usual + for_distance).min(self.chunks_max);
+        self.window.ceiling = self.chunks_for_path().min(self.chunks_max);
         self.window.detect_losses(now);
         let repeated = if self.window.has_timed_out(now) {
             // Nothing was answered, so the sender may just have stalled. Repeating the last request finds out.
@@ -183,6 +193,11 @@ impl Transfer {
         self.window.on_sent(now, range.clone(), transmission);
         self.untouched = self.untouched.max(range.end);
         Some((range, is_repeated))
+    }
+
+    /// A longer path needs more chunks in flight for the same rate.
+    fn chunks_for_path(&self) -> u64 {
+        self.usual + self.window.base_round_trip().get() / CHUNK_TIME.get()
     }
 
     /// When [`Self::request`] may have something, if no chunk arrives.
@@ -210,7 +225,8 @@ impl Transfer {
         let index = self.segments.partition_point(|segment| segment.range.start < self.covered);
         let end = self.segments.get(index).map_or(self.end, |segment| segment.range.start.min(self.end));
         // A gap behind a full list of segments must wait. For an earlier gap, the last segment gives way.
-        (self.covered < end && index < self.slots).then_some((index, self.covered..end))
+        let is_near = self.covered.saturating_sub(self.next) < self.lead;
+        (self.covered < end && index < self.slots && is_near).then_some((index, self.covered..end))
     }
 
     /// Makes a segment of the next positions that were not requested yet.

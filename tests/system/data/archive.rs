@@ -546,11 +546,11 @@ fn a_repeat_without_a_token_gets_its_place_while_memory_has_only_its_id() {
 /// A reader asks for many pages at once. If each of them began a read of its own, those reads would overlap.
 #[test]
 fn a_query_over_the_archive_makes_the_server_read_it_once() {
-    for (count, len) in [(40_000, LEN), (10_000, 1_000), (5_000, 2_000)] {
-        let settings = ["archive.size=64MiB", "ledger.profile=laptop", "write.data_max=2000"];
+    for (count, len) in [(40_000, LEN), (10_000, 1_000), (5_000, 2_000), (300, 64_000)] {
+        let settings = ["archive.size=64MiB", "ledger.profile=laptop", "write.data_max=64000"];
         let cluster = Cluster::start_with(1, &[&SMALL[..], &settings].concat());
         assert!(try_send_sized(&mut connect(&cluster, "local"), 1..=count, len).iter().all(Result::is_ok));
-        wait_archived(&cluster, 1, count - RETAINED);
+        wait_archived(&cluster, 1, count);
         let bytes_read = || -> u64 {
             let counters = fs::read_to_string(format!("/proc/{}/io", cluster.pid(1))).unwrap();
             counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()

@@ -441,6 +441,7 @@ impl Reader {
 
     /// Sends one datagram of the queries that are due.
     fn send_queries(&mut self, now: LocalTime) -> Result<(), QueryError> {
+        self.range_read.transfer.limit_lead(self.with_data.as_ref().map_or(0, WithData::weight));
         let queries: Vec<Query> = std::iter::from_fn(|| self.range_read.query(now)).take(BATCH).collect();
         if queries.is_empty() { Ok(()) } else { self.ask_for(&queries) }
     }

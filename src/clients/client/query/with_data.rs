@@ -15,6 +15,9 @@ use ordain_wire::transaction::{LONG_TRANSACTION_MAX, len_of, order_of};
 
 use crate::subscription::batch::split;
 
+/// While a long transaction is on its way, this shortens the lead to about one window.
+const LONG_WEIGHT: u64 = 8;
+
 /// What has come of a transaction that is longer than a page.
 #[derive(Debug, Default)]
 struct Begun {
@@ -58,6 +61,9 @@ pub(super) struct WithData {
     pub(super) pieces: u64,
     /// The most bytes that a page has carried.
     longest_page: usize,
+    /// How many transactions have begun to arrive, and their bytes.
+    count: u64,
+    bytes: u64,
 }
 
 /// What a page of transactions leads to.
@@ -71,7 +77,16 @@ pub(super) enum Step {
 
 impl WithData {
     pub(super) fn new(lookup: Lookup) -> Self {
-        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new(), pieces: 0, longest_page: 0 }
+        Self { lookup, begun: BTreeMap::new(), data: BTreeMap::new(), pieces: 0, longest_page: 0, count: 0, bytes: 0 }
+    }
+
+    /// What each transaction counts against [`Transfer::limit_lead`](ordain_wire::transfer::Transfer::limit_lead).
+    ///
+    /// A long transaction takes several round trips. If other queries ran ahead meanwhile, they would push it out of
+    /// the server's cache, and the server would read it from its archive again for each piece.
+    pub(super) fn weight(&self) -> u64 {
+        let mean_len = self.bytes / self.count.max(1);
+        if self.begun.is_empty() { mean_len } else { LONG_WEIGHT * mean_len }
     }
 
     /// The READ that asks for the same as `query`, without the bytes that have come.
@@ -112,6 +127,10 @@ impl WithData {
             return Step::Continue(vec![self.read(Query { id: page.id, limit: 1, lookup: self.lookup })]);
         }
         let is_unfinished = page.next.number == number && page.next.offset > 0;
+        if offset == 0 {
+            self.count += page.next.number.saturating_sub(number).max(1);
+            self.bytes += page.bytes.first_chunk().map_or(0, len_of).max(page.bytes.len()) as u64;
+        }
         if offset == 0 && !is_unfinished {
             self.begun.remove(&number);
             return self.convert_to_records(page, page.bytes, page.gone_below);
