@@ -8,7 +8,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-import math
+import multiprocessing
+import multiprocessing.pool
 import os
 import random
 import shutil
@@ -37,25 +38,28 @@ from measure import (
 from table import Table
 
 NOWHERE = Path(os.devnull)
-# A tiny archive holds at least twice as many transactions.
-BATCH = 10_000
 
 
 def fill_in_small_files(table: Table, cluster: Cluster, count: int, *options: object) -> None:
     """A week's archive has 1,000 files or more. A tiny one writes as many in seconds, to be saved and put back."""
     saved = cluster.dir / "saved"
     saved.mkdir()
+    names: set[str] = set()
 
     def save() -> None:
         for file in cluster.archive().glob("*.archive"):
-            with contextlib.suppress(FileExistsError, FileNotFoundError):
-                (saved / file.name).hardlink_to(file)
+            if file.name not in names:
+                # A copy could wait for the disk, and the archive would meanwhile delete the next files.
+                with contextlib.suppress(FileNotFoundError):
+                    (saved / file.name).hardlink_to(file)
+                    names.add(file.name)
 
-    # The archive deletes a file only to make space for new transactions, so none is missed between two batches.
-    batches = math.ceil(table.scaled(count) / BATCH)
-    for _ in range(batches):
-        cluster.fill(table, count // batches, 80_000, *options)
-        save()
+    with multiprocessing.pool.ThreadPool(1) as pool:
+        filling = pool.apply_async(cluster.fill, (table, count, 80_000, *options))
+        while not filling.ready():
+            save()
+            time.sleep(0.01)
+        filling.get()
     cluster.stop()
     save()
     o("journal", "check", saved)
