@@ -169,6 +169,7 @@ fn the_example_and_the_gateway_of_two_dev_clusters_work() {
             assert_eq!(lines[0]["order"], order, "{lines:?}");
             assert_eq!(lines[1]["transactions"][0]["data"], "aGVsbG8=", "{lines:?}");
         }
+        assert!(shown.lines().nth_back(2).unwrap().starts_with("export ORDAIN_SERVERS="), "{shown}");
     }
     for mut dev in running {
         signal("-TERM", [dev.pid()]);
