@@ -158,18 +158,30 @@ fn retention_allows_for_long_data(bench: &mut Bench) -> bool {
     bench.ledger.data_limits().unwrap().retain_data == DataLimits::LEAST_WITH_LONG_DATA.retain_data
 }
 
-fn a_right_guess_of_another_senders_data_is_refused(bench: &mut Bench) -> bool {
+const SHARED_ID: TxId = TxId::new([7; 16]);
+
+const fn session(nonce: u64) -> SessionId {
+    SessionId { created: Timestamp::new(1), nonce }
+}
+
+/// Sends the same transaction for any principal, as the first request of a session.
+fn send_shared(bench: &mut Bench, principal: u64, session: SessionId) -> DetailedOutcome {
     let ids = SERVICE.get().to_le_bytes();
-    let mut send = |principal: u64| {
-        let entry = Entry {
-            ts: bench.wait(Span::millis(1)),
-            principal: ordain_types::Principal::new(principal),
-            session: SessionId { created: Timestamp::new(1), nonce: bench.ledger.delivered() },
-            request: RequestNo::new(1),
-            tx: TxId::new([7; 16]),
-            participants: Participants::new(&ids),
-        };
-        bench.ledger.judge(&entry, IdShare::ALL, b"yes")
+    let entry = Entry {
+        ts: bench.wait(Span::millis(1)),
+        principal: ordain_types::Principal::new(principal),
+        session,
+        request: RequestNo::new(1),
+        tx: SHARED_ID,
+        participants: Participants::new(&ids),
+    };
+    bench.ledger.judge(&entry, IdShare::ALL, b"yes")
+}
+
+fn a_right_guess_of_another_senders_data_is_refused(bench: &mut Bench) -> bool {
+    let mut send = |principal| {
+        let new_session = session(bench.ledger.delivered());
+        send_shared(bench, principal, new_session)
     };
     assert!(matches!([send(1), send(1)], [DetailedOutcome::Numbered(_), DetailedOutcome::Repeated(_)]));
     send(2) == DetailedOutcome::Refused(ordain_types::Refusal::TxDiffers.into())
@@ -178,19 +190,7 @@ fn a_right_guess_of_another_senders_data_is_refused(bench: &mut Bench) -> bool {
 #[test]
 fn the_refusal_of_another_senders_id_ends_with_its_record() {
     let mut bench = Bench::requiring(Features::LATEST);
-    let session = |principal| SessionId { created: Timestamp::new(1), nonce: principal };
-    let send = |bench: &mut Bench, principal: u64| {
-        let ids = SERVICE.get().to_le_bytes();
-        let entry = Entry {
-            ts: bench.wait(Span::millis(1)),
-            principal: ordain_types::Principal::new(principal),
-            session: session(principal),
-            request: RequestNo::new(1),
-            tx: TxId::new([7; 16]),
-            participants: Participants::new(&ids),
-        };
-        bench.ledger.judge(&entry, IdShare::ALL, b"yes")
-    };
+    let send = |bench: &mut Bench, principal| send_shared(bench, principal, session(principal));
     let differs = DetailedOutcome::Refused(ordain_types::Refusal::TxDiffers.into());
     let too_old = DetailedOutcome::Refused(ordain_types::Refusal::WindowExceeded.into());
     let DetailedOutcome::Numbered(place) = send(&mut bench, 11) else { panic!("the id is new") };
@@ -199,7 +199,7 @@ fn the_refusal_of_another_senders_id_ends_with_its_record() {
     bench.ledger.move_into(bench.ledger.capacity, None);
     assert_eq!(send(&mut bench, 12), differs);
 
-    while bench.ledger.has_id(TxId::new([7; 16])) {
+    while bench.ledger.has_id(SHARED_ID) {
         bench.send(SERVICE);
     }
     assert_eq!(send(&mut bench, 12), too_old, "only the archive can tell whether the data is the same");
