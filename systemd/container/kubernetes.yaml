@@ -92,7 +92,7 @@ spec:
             # The budget counts the pod of a dead node as ready for up to a minute. A server that is evicted then
             # stays for this long, or until the majority does not need it.
             - {name: ORDAIN_SET_STAY, value: 10min}
-            # Raise it together with the volume below.
+            # Raise it together with the volume below, which needs twice this size plus 2 GiB.
             - {name: ORDAIN_SET_ARCHIVE_SIZE, value: 2GiB}
             - {name: ORDAIN_SET_METRICS_PORT, value: "7190"}
             - {name: ORDAIN_SET_METRICS_LISTEN, value: host}
@@ -141,4 +141,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: {storage: 4Gi}
+          requests: {storage: 6Gi}
