@@ -2,25 +2,24 @@
 //!
 //! **How.** A [`Draft`] is written beside the file, synced, and renamed to it. Then the directory is synced.
 //! **Not here**: owners, which the caller gives the draft before it has contents.
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use tempfile::TempPath;
+use crate::temporary::TemporaryName;
 
 /// The next contents of a file. It is removed when it is dropped before it has taken that file's place.
 #[derive(Debug)]
 pub struct Draft {
     file: File,
-    path: TempPath,
+    name: TemporaryName,
 }
 
 impl Draft {
     /// Creates it with `mode`, less the umask. This fails if `path` exists, so a draft can also serve as a lock.
     pub fn exclusive(path: &Path, mode: u32) -> io::Result<Self> {
-        let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
-        Ok(Self { file, path: TempPath::try_from_path(path)? })
+        let (file, name) = TemporaryName::create(path.to_owned(), mode)?;
+        Ok(Self { file, name })
     }
 
     /// Creates it in place of what a crash has left, which may be a link to another file.
@@ -32,11 +31,8 @@ impl Draft {
 
     /// Creates it under a random name, for a `target` in a directory of the user's, where any fixed name may be taken.
     pub fn beside(target: &Path, mode: u32) -> io::Result<Self> {
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(".ordain-").permissions(Permissions::from_mode(mode));
-        // Only the kind of an error is passed on, since its text would name the draft.
-        let (file, path) = builder.tempfile_in(parent(target)).map_err(|error| error.kind())?.into_parts();
-        Ok(Self { file, path })
+        let (file, name) = TemporaryName::create_in(parent(target), ".ordain-", "", mode)?;
+        Ok(Self { file, name })
     }
 
     /// The open file, to write to it or to set its owner and mode.
@@ -55,7 +51,7 @@ impl Draft {
     /// Puts what was written in the place of `target`. The directory is not synced, so a power cut may undo that.
     pub fn rename_to(self, target: &Path) -> io::Result<()> {
         self.file.sync_all()?;
-        Ok(self.path.persist(target)?)
+        self.name.rename_to(target)
     }
 }
 
@@ -70,7 +66,7 @@ pub fn create_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut draft = Draft::beside(path, mode)?;
     draft.file.write_all(text.as_bytes())?;
     draft.file.sync_all()?;
-    draft.path.persist_noclobber(path)?;
+    draft.name.rename_to_new(path)?;
     // A directory may let users create files without letting them open it.
     match File::open(parent(path)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),

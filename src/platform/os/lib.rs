@@ -1,7 +1,7 @@
 //! What clients and servers both need of the operating system: clocks, files, UDP sockets, waiting and names.
 //!
 //! - [`clock`] is the only reader of the system's clocks.
-//! - [`text`] reads the files that users save; `durable` writes a file atomically.
+//! - [`text`] reads the files that users save; `durable` writes a file atomically, under a `temporary` name.
 //! - [`shell`] quotes a path for a command.
 //! - [`fork`] tells a process from its children.
 //! - [`net`] creates UDP sockets; `route` sets a datagram's source address, and whether it may be fragmented.
@@ -22,4 +22,6 @@ pub mod route;
 pub mod sandbox;
 pub mod shell;
 pub mod simulated;
+#[cfg(feature = "server")]
+pub mod temporary;
 pub mod text;

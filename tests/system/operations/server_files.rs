@@ -8,7 +8,7 @@ use ordain::Span;
 use ordain_hist::series::Log;
 
 use crate::support::status::wait_status;
-use crate::support::{Cluster, keep_checking, wait_for};
+use crate::support::{Cluster, keep_checking, printed, wait_for};
 use crate::untested::not_tested;
 
 /// The user of the service.
@@ -165,6 +165,30 @@ fn what_root_writes_under_a_strict_umask_the_service_can_use() {
             found.map(|found| (found.uid(), found.mode() & 0o777)),
             [0o755, 0o755, 0o644, 0o600].map(|mode| (owner, mode))
         );
+    }
+}
+
+/// That is the situation after `sudo -u` in root's home directory.
+#[test]
+fn relative_paths_work_below_a_directory_that_the_user_may_not_enter() {
+    let Some((mut cluster, _)) = of_service() else { return };
+    let dir = cluster.dir();
+    fs::rename(dir.with_file_name("ordain"), dir.join("ordain")).unwrap();
+    fs::set_permissions(dir.parent().unwrap(), Permissions::from_mode(0o700)).unwrap();
+    // The shell ignores the arguments that the cluster adds, which have absolute paths.
+    let as_service = |words: &str| {
+        let script = format!("exec setpriv --reuid={SERVICE} --regid={SERVICE} --clear-groups ./ordain {words}");
+        let mut command = Command::new("sh");
+        command.args(["-c", &script]).current_dir(&dir).env("ORDAIN_CONFIG", "ordain.toml");
+        command
+    };
+    cluster.spawn_by(as_service("serve --id 1"), 1, &[]);
+    cluster.wait_log(1, "ready: instance");
+    for words in ["init other", "keygen --client app app.key", "order --participants 1", "backup first.backup"] {
+        printed(&mut as_service(words));
+    }
+    for name in ["other/ordain.toml", "app.key", "first.backup", "state-1/instance"] {
+        assert!(dir.join(name).is_file(), "{name}");
     }
 }
 

@@ -18,10 +18,10 @@ use ordain_archive::offline::FILE_MAX;
 use ordain_disk::paths::look_at;
 use ordain_journal::backup::{self, BackupError, Header, Writer};
 use ordain_keys::regular;
+use ordain_os::temporary::TemporaryName;
 use ordain_protocol::restore::RecoveredState;
 use ordain_server::startup::permissions::{hand_over, parent};
 use ordain_types::Instance;
-use tempfile::TempPath;
 
 use super::enclosed::{Collector, Enclosed};
 use crate::error::Error;
@@ -208,12 +208,12 @@ pub(crate) fn copy_into(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
 pub(crate) fn write_into(mut source: impl Read, dir: &Path, name: &str) -> io::Result<()> {
     let path = dir.join(format!(".{name}"));
     let mut copy = create_draft(&path)?;
-    let draft = TempPath::try_from_path(path)?;
+    let draft = TemporaryName::of(path);
     io::copy(&mut source, &mut copy)?;
     let mode_for_group = 0o000;
-    hand_over(&draft, 0o600, mode_for_group);
+    hand_over(draft.path(), 0o600, mode_for_group);
     copy.sync_all()?;
-    Ok(draft.persist(dir.join(name))?)
+    draft.rename_to(&dir.join(name))
 }
 
 /// A file that is being written. Nothing is written before its first rows, so a pipe can still take another.
@@ -222,7 +222,7 @@ pub struct Draft<'a> {
     header: &'a Header,
     file: File,
     /// Its name, if it needs one.
-    partial: Option<TempPath>,
+    partial: Option<TemporaryName>,
     writer: Option<Writer<File>>,
 }
 
@@ -239,8 +239,7 @@ impl<'a> Draft<'a> {
         } else if let Some(file) = unnamed().ok().filter(|file| by_descriptor(file).exists()) {
             (file, None)
         } else {
-            let named = tempfile::Builder::new().prefix(DRAFT_PREFIX).suffix(DRAFT_SUFFIX).tempfile_in(parent(path))?;
-            let (file, name) = named.into_parts();
+            let (file, name) = TemporaryName::create_in(parent(path), DRAFT_PREFIX, DRAFT_SUFFIX, 0o600)?;
             (file, Some(name))
         };
         Ok(Self { path, header, file, partial, writer: None })
@@ -272,7 +271,7 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
         match self.partial {
-            Some(partial) => partial.persist_noclobber(self.path).map_err(|failed| failed.error)?,
+            Some(partial) => partial.rename_to_new(self.path)?,
             None => linkat(AT_FDCWD, &by_descriptor(&self.file), AT_FDCWD, self.path, AtFlags::AT_SYMLINK_FOLLOW)?,
         }
         // Naming the file has changed both its count of links and its directory, so both are synced.
