@@ -48,6 +48,13 @@ impl Ledger {
         self.data.limits
     }
 
+    /// The limits in force, if they come from the servers' offers. An archive has no offers, so a restore that replays
+    /// the first data from one uses the least limits, which say nothing about any server's memory.
+    #[must_use]
+    pub fn agreed_data_limits(&self) -> Option<DataLimits> {
+        self.data.limits.filter(|_| self.data.offers.iter().any(Option::is_some))
+    }
+
     /// Bytes that the data of the retained records takes of `retain_data`. May still count some that has just expired.
     #[must_use]
     pub const fn data_retained(&self) -> usize {

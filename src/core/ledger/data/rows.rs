@@ -159,7 +159,8 @@ impl Ledger {
     /// Prepares the ledger for a successor with so many servers. It will never deliver the acks that freed cells during
     /// a snapshot, a new offer of a server that it lacks, or the rest of any long data.
     pub fn settle_data(&mut self, servers: usize) {
-        self.data.offers = core::array::from_fn(|server| self.data.limits.filter(|_| server < servers));
+        let agreed = self.agreed_data_limits();
+        self.data.offers = core::array::from_fn(|server| agreed.filter(|_| server < servers));
         self.settle_backlogs();
         mutate!(SuccessorKeepsJoins in self.data.backlogs.mutation => return);
         self.forget_pieces();

@@ -103,8 +103,8 @@ impl DataOffers<'_> {
         let mut limits = self.smallest_known();
         if self.members.into_iter().any(|server| self.of(server).is_none()) {
             // The check above waits only for members that are up. Another member's offer is
-            // unknown, so no limit may rise. If none is in force, assume the smallest default.
-            limits = limits.with(in_force.unwrap_or(DataLimits::LAPTOP), usize::min);
+            // unknown, so no limit may rise. If none has been agreed, assume the smallest default.
+            limits = limits.with(self.ledger.agreed_data_limits().unwrap_or(DataLimits::LAPTOP), usize::min);
         }
         if let Some(in_force) = in_force
             && limits.retain_data < self.ledger.data_retained()
