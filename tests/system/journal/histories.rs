@@ -161,8 +161,15 @@ fn a_restore_lets_on_what_is_within_its_cut_and_names_the_cut_to_the_rest() {
     while_stopped(&mut cluster, PUT_BACK);
     assert_eq!(send(&mut connect(&cluster, "unaware"), 20, 1, 0).unwrap().instance, parent);
     assert!(send(&mut late, 21, 1, 0).is_err() && late.instance() == new.instance());
-    let error = wait_for("the parent to be refused", || slow.next_batch(9, LONG).err());
-    assert!(matches!(error, SubscriptionError::OtherInstance { running, .. } if running == parent), "{error}");
+    // R-SUPERSEDED: the subscription takes nothing from the parent, and waits for the successor to come back.
+    slow.set_silence_limit(Some(Span::secs(1)));
+    let error = wait_for("the parent to be named", || match slow.next_batch(9, LONG) {
+        Ok(_) | Err(SubscriptionError::Silent { superseded: None, .. }) => None,
+        Err(error) => Some(error),
+    });
+    assert_eq!(slow.position().instance, new.instance());
+    assert!(matches!(error, SubscriptionError::Silent { superseded, .. } if superseded == Some(parent)), "{error}");
+    assert!(error.to_string().contains(&format!("instance {parent}, which a restore has replaced")), "{error}");
     assert!(matches!(feed.next_batch(1, LONG), Err(SubscriptionError::BeyondCut { .. })));
 }
 

@@ -51,6 +51,8 @@ pub(crate) struct Link {
     offered: [Extras; SERVERS_MAX],
     reads_long_data: bool,
     pub(crate) superseded: Superseded,
+    /// The instance of the latest reply, if that was ignored because the instance is superseded.
+    pub(crate) ignored: Option<Instance>,
 }
 
 /// The memory of a client that reads all that has arrived at once.
@@ -100,6 +102,7 @@ impl Link {
             offered,
             reads_long_data: connector.reads_long_data,
             superseded: connector.superseded.clone(),
+            ignored: None,
         })
     }
 
@@ -259,7 +262,8 @@ impl Link {
             return Heard::Challenge;
         }
         // R-SUPERSEDED: such a server counts as silent, so the search goes on to the name's next address.
-        if self.superseded.has(envelope.instance) {
+        self.ignored = self.superseded.has(envelope.instance).then_some(envelope.instance);
+        if self.ignored.is_some() {
             return Heard::Nothing;
         }
         // Another cluster may have taken this address, so its replies must not end the search for the server. But a

@@ -182,7 +182,7 @@ impl Subscription {
         }
         if self.is_too_silent() && !self.machine.is_ready() {
             self.silence_returned = self.machine.unserved();
-            return Err(self.machine.why_unserved());
+            return Err(self.machine.why_unserved(self.link.ignored));
         }
         self.machine.take(most.max(1))
     }
@@ -498,7 +498,7 @@ impl Subscription {
         // Once a silence has ended, the part that was returned as an error must not count for the next one.
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.warnings.is_due(self.machine.unserved()) {
-            self.warn(self.machine.why_unserved());
+            self.warn(self.machine.why_unserved(self.link.ignored));
         }
         Ok(now)
     }

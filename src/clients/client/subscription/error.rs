@@ -95,6 +95,8 @@ pub enum SubscriptionError {
         silence: Span,
         /// Whether a server answers, but has no quorum.
         is_stalled: bool,
+        /// The instance of a server that answers, but is ignored because a restore has replaced that instance.
+        superseded: Option<Instance>,
     },
     /// The subscription was closed before the servers confirmed its last acknowledgement. Nothing is lost.
     #[non_exhaustive]
@@ -162,9 +164,22 @@ fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running:
     )
 }
 
-fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) -> fmt::Result {
+fn write_silence(
+    f: &mut fmt::Formatter<'_>,
+    silence: Span,
+    is_stalled: bool,
+    superseded: Option<Instance>,
+) -> fmt::Result {
     let seconds = std::time::Duration::from_nanos(silence.get()).as_secs_f64();
     write!(f, "no server has served the subscription for {seconds:.1} s: ")?;
+    if let Some(instance) = superseded {
+        return write!(
+            f,
+            "the servers that answer run instance {instance}, which a restore has replaced. Stop those servers, and \
+             check that the addresses lead to the restored cluster. If you have gone back to that instance on purpose, \
+             restart this program"
+        );
+    }
     f.write_str(if is_stalled {
         "the servers that answer have no quorum; see `ordain status`"
     } else {
@@ -277,7 +292,7 @@ impl fmt::Display for SubscriptionError {
                 sequence(*given),
                 sequence(*subscribed)
             ),
-            Self::Silent { silence, is_stalled } => write_silence(f, *silence, *is_stalled),
+            Self::Silent { silence, is_stalled, superseded } => write_silence(f, *silence, *is_stalled, *superseded),
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,

@@ -235,11 +235,11 @@ impl Machine {
         self.unserved.max(self.standby.as_ref().map_or(Span::default(), Standby::confirmed_hold))
     }
 
-    pub(super) fn why_unserved(&self) -> SubscriptionError {
+    pub(super) fn why_unserved(&self, superseded: Option<Instance>) -> SubscriptionError {
         let is_stalled = self.is_stalled && self.server().is_some();
         let is_standby_slower = self.unserved() > self.unserved;
         let withheld = self.why_held().filter(|_| is_standby_slower);
-        withheld.unwrap_or(SubscriptionError::Silent { silence: self.unserved, is_stalled })
+        withheld.unwrap_or(SubscriptionError::Silent { silence: self.unserved, is_stalled, superseded })
     }
 
     pub(super) fn why_held(&self) -> Option<SubscriptionError> {
