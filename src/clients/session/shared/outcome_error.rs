@@ -89,8 +89,9 @@ impl fmt::Display for OutcomeError {
             ),
             Self::Forbidden => f.write_str(
                 "this principal may not read the transaction's results. It has no read access to any of the \
-                 participants, and is not recorded as the sender, which only a transaction with a payload records. An \
-                 operator can grant access in `read.allowed`",
+                 participants, and is not recorded as the sender. That record needs a transaction with a payload, and \
+                 a result that was published with the ticket from the participant's own subscription. An operator can \
+                 grant access in `read.allowed`",
             ),
             Self::MayNotAct(id) => write!(
                 f,
