@@ -199,7 +199,8 @@ fn wide_transactions_leave_the_ids_at_a_rejoined_server_too_and_the_log_says_wha
     assert!(retention["records_s"].as_f64().unwrap() > 0.0 && retention["ids_s"].is_null(), "{retention}");
     replace(&mut cluster, 3, ordain(), &[]);
     let said = silent.order(cluster.client_address(3), 2, 1, &[5_001], 0);
-    assert_eq!(said, Reply::Refused { why: ordain::Refusal::WindowExceeded, is_final: false, detail: 0 });
+    // The detail 5 says that the ledger knows a place for the id.
+    assert_eq!(said, Reply::Refused { why: ordain::Refusal::WindowExceeded, is_final: false, detail: 5 });
     assert_eq!(client(&cluster, 3).send_with(token, tx_id(2), &MINE, b"").unwrap().order.get(), 902);
     assert_eq!(places(&cluster), 2);
     others(&cluster, 1, 100, 64);

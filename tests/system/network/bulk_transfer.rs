@@ -12,7 +12,8 @@ const RECORDS: u64 = 50_000;
 /// Three servers with [`RECORDS`] records or more. A participant takes part in half of them.
 fn filled(wan: &Wan) -> Cluster {
     let cluster = Cluster::start_on(wan, 3, &["ledger.profile=laptop", STEADY]);
-    let flags = "--rate 25000 --duration 600s --warmup 0s --history 0 --participants 2..2 --participant-space 4";
+    let flags = "--rate 25000 --duration 600s --warmup 0s --history 0 --participants 2..2 --participant-space 4 \
+                 --set load.test_ids=false";
     let load = Load::start(&cluster, &flags.split(' ').collect::<Vec<_>>());
     wait_until("the records", || metric(&cluster, 1, "ordered") >= RECORDS);
     load.finish();

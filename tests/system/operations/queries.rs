@@ -247,6 +247,7 @@ fn following(cluster: &Cluster, out: &Path, args: &[&str]) -> Child {
 fn load(cluster: &Cluster, trace: &Path, duration: &str) -> Vec<Line> {
     let load = ordain()
         .args(["load", "--rate", "3000", "--participants", "1..64", "--participant-space", "100", "--skew", "zipf:1"])
+        .args(["--set", "load.test_ids=false"])
         .args(["--history", "0", "--warmup", "0s", "--duration", duration, "--json", "--trace"])
         .arg(trace)
         .arg("--config")
