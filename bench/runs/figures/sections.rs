@@ -271,12 +271,14 @@ fn failover(run: &Run<'_>) -> Text {
         ))
     });
     let summary = table("system | transactions per second | pause after a crash", rows)?;
+    let rows = systems.iter().map(|(label, rates, _)| row(label, rates, &[("per_s", 1.0)]));
+    let rates = table("at full load, without a failure | transactions per second", rows)?;
 
     fs::write(run.root.join(README), rewritten(run.root, README, SUMMARY, &summary)?)?;
     fs::write(run.images.join("failover.svg"), found.svg()?)?;
     let plot =
         "![Requests completed per 10 ms while a server fails: Ordain, etcd and NATS JetStream](../images/failover.svg)";
-    Ok(format!("{pauses}\n\n{plot}"))
+    Ok(format!("{pauses}\n\n{plot}\n\n{rates}"))
 }
 
 fn crashes(run: &Run<'_>) -> Text {
