@@ -71,6 +71,12 @@ fn replicas_can_register_after_a_restore_from_before_the_first_data_while_a_serv
             world.restore = Some(restore);
             let now = world.cluster.now;
             world.replicas.iter_mut().for_each(|replica| replica.process.wake_at = now);
+            world.run_until("the replicas' cursors", |world| {
+                let has_cursor = |cursor| world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor).is_some());
+                world.replicas.iter().all(|replica| has_cursor(replica.cursor))
+            })?;
+            assert_eq!(world.cluster.ledger().unwrap().data_limits(), Some(world.cluster.options.data));
+            world.cluster.machines[2].boots_at = world.cluster.now;
             world.run_until("both calls at both shards", |world| rows(world, 0) == 2 && rows(world, 1) == 2)
         });
         if let Err(Broken { rule, what }) = played {
