@@ -8,7 +8,7 @@ use super::callers::{deposit, draw_transfer, draw_transfers};
 use super::check::is_decision;
 use super::coverage::Tried;
 use super::log::FreezePoint;
-use super::plan::{Disaster, Legacy, Retention, Speculation, Trouble, one_in, pick};
+use super::plan::{Disaster, Legacy, OBSERVER, Retention, Speculation, Trouble, one_in, pick};
 use super::readers::{Database, Reader};
 use super::servers::Restore;
 use super::world::{OPERATOR, World};
@@ -239,6 +239,11 @@ impl World {
             databases.push(Database { shard, disk: Rc::new((*disk).clone()) });
         }
         self.await_servers()?;
+        // The manual tells the operator to repeat the commands that the restore has lost.
+        if self.plan.has_observer && self.cluster.ledger().is_some_and(|ledger| ledger.role(OBSERVER).is_none()) {
+            let mut operator = self.caller("local");
+            self.add_program(move || operator.declare_observer());
+        }
         self.add_reader(databases, Reader::read_some);
         Ok(())
     }

@@ -314,7 +314,8 @@ impl World {
         let first_peer = index - index % self.plan.replicas;
         let source = first_peer + self.rng.usize(..self.plan.replicas);
         let copy = if source == index { Tables::default() } else { self.replicas[source].disk.borrow().clone() };
-        *self.replicas[index].disk.borrow_mut() = copy;
+        // Damage is not copied. It could then have a majority, which would rightly overrule the sound replica.
+        *self.replicas[index].disk.borrow_mut() = Tables { notes: 0, ..copy };
         self.replicas[index].has_stayed_behind &= source == index;
         self.count(if source == index { Tried::EmptyStore } else { Tried::Copy });
     }

@@ -19,7 +19,7 @@ use crate::services::check::is_decision;
 use crate::services::coverage::Tried;
 use crate::services::database::Tables;
 use crate::services::log::FreezePoint;
-use crate::services::plan::{Disaster, Plan};
+use crate::services::plan::{Disaster, OBSERVER, Plan};
 use crate::services::readers::{Database, Reader};
 use crate::services::world::World;
 use crate::standby;
@@ -83,6 +83,21 @@ fn replicas_can_register_after_a_restore_from_before_the_first_data_while_a_serv
             panic!("with seed {seed}, {rule}: {what}");
         }
     }
+}
+
+#[test]
+fn calls_that_name_an_observer_go_on_once_the_operator_repeats_a_declaration_that_a_restore_has_lost() {
+    assert_passes(Plan { has_observer: true, ..plan(1, 1) }, |world| {
+        world.await_servers()?;
+        wait_ms(world, 20)?;
+        let backup = world.backup();
+        start(world)?;
+        restore_from(world, backup)?;
+        assert!(world.cluster.ledger().unwrap().role(OBSERVER).is_none());
+        world.run_until("the declaration", |world| world.cluster.ledger().unwrap().role(OBSERVER).is_some())?;
+        order_new(world, Kind::Sound, &[SHARD, OBSERVER])?;
+        world.finish()
+    });
 }
 
 /// Freezes the first replica at new calls, which its peer has had decided.
