@@ -62,8 +62,12 @@ fn play(mut world: World, script: impl Fn(&mut World) -> Result<(), Broken>) -> 
 
 /// The script passes with every seed.
 fn assert_passes(plan: Plan, script: impl Fn(&mut World) -> Result<(), Broken>) {
+    assert_passes_on(1, plan, script);
+}
+
+fn assert_passes_on(servers: usize, plan: Plan, script: impl Fn(&mut World) -> Result<(), Broken>) {
     for seed in 0..SEEDS {
-        if let Err(Broken { rule, what }) = play(world_of(seed, 1, plan), &script) {
+        if let Err(Broken { rule, what }) = play(world_of(seed, servers, plan), &script) {
             panic!("with seed {seed}, {rule}: {what}");
         }
     }

@@ -11,7 +11,7 @@ use super::steps::{
     call, expect_stop, freeze_in, has_stopped, is_slow, order_new, pause, restore_from, resume, rows, send,
     settle_a_call, start, veto_last_call, wait_ms,
 };
-use super::{FOR_EVER, OTHER, SEEDS, SHARD, assert_needed, assert_passes, calm_plan, play, world_of};
+use super::{FOR_EVER, OTHER, SEEDS, SHARD, assert_needed, assert_passes, assert_passes_on, calm_plan, play, world_of};
 use crate::check::{Broken, hold};
 use crate::cluster::MS;
 use crate::services::bank::Kind;
@@ -56,33 +56,27 @@ fn a_restore_that_is_cut_between_a_vote_and_its_decisions_splits_no_call() {
 /// The limits of data are not in the archive, and the missing server cannot say how much memory it has.
 #[test]
 fn replicas_can_register_after_a_restore_from_before_the_first_data_while_a_server_is_missing() {
-    for seed in 0..SEEDS {
-        let world = world_of(seed, 3, Plan { disaster: Disaster::RestoreToPoint, ..calm_plan(2, 1) });
-        let played = play(world, |world| {
-            world.await_servers()?;
-            wait_ms(world, 20)?;
-            assert_eq!(world.cluster.ledger().unwrap().data_limits(), None);
-            let backup = world.backup();
-            send(world, 2, &[SHARD, OTHER])?;
-            wait_ms(world, 50)?;
-            let restore = world.restore_servers(backup, Some(2))?;
-            assert_eq!(restore.cut, 2);
-            world.cluster.machines[2].boots_at = FOR_EVER;
-            world.restore = Some(restore);
-            let now = world.cluster.now;
-            world.replicas.iter_mut().for_each(|replica| replica.process.wake_at = now);
-            world.run_until("the replicas' cursors", |world| {
-                let has_cursor = |cursor| world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor).is_some());
-                world.replicas.iter().all(|replica| has_cursor(replica.cursor))
-            })?;
-            assert_eq!(world.cluster.ledger().unwrap().data_limits(), Some(world.cluster.options.data));
-            world.cluster.machines[2].boots_at = world.cluster.now;
-            world.run_until("both calls at both shards", |world| rows(world, 0) == 2 && rows(world, 1) == 2)
-        });
-        if let Err(Broken { rule, what }) = played {
-            panic!("with seed {seed}, {rule}: {what}");
-        }
-    }
+    assert_passes_on(3, Plan { disaster: Disaster::RestoreToPoint, ..calm_plan(2, 1) }, |world| {
+        world.await_servers()?;
+        wait_ms(world, 20)?;
+        assert_eq!(world.cluster.ledger().unwrap().data_limits(), None);
+        let backup = world.backup();
+        send(world, 2, &[SHARD, OTHER])?;
+        wait_ms(world, 50)?;
+        let restore = world.restore_servers(backup, Some(2))?;
+        assert_eq!(restore.cut, 2);
+        world.cluster.machines[2].boots_at = FOR_EVER;
+        world.restore = Some(restore);
+        let now = world.cluster.now;
+        world.replicas.iter_mut().for_each(|replica| replica.process.wake_at = now);
+        world.run_until("the replicas' cursors", |world| {
+            let has_cursor = |cursor| world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor).is_some());
+            world.replicas.iter().all(|replica| has_cursor(replica.cursor))
+        })?;
+        assert_eq!(world.cluster.ledger().unwrap().data_limits(), Some(world.cluster.options.data));
+        world.cluster.machines[2].boots_at = world.cluster.now;
+        world.run_until("both calls at both shards", |world| rows(world, 0) == 2 && rows(world, 1) == 2)
+    });
 }
 
 #[test]
