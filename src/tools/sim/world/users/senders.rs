@@ -28,6 +28,9 @@ const SESSIONS_FULL_NS: u64 = 1_000_000_000;
 /// and 10 ms for each round, it needs less than half of the time that it has from then on. The other half is for a
 /// sender in order, which submits a request again if one ahead of it has expired.
 const DUE_MAX: usize = 1_024;
+/// How many of those a retry of a sender in order counts for. It may be too late for the servers' window, and then has
+/// a round to itself: the requests behind it are refused until its search of the archives has ended.
+const RETRY_IN_ORDER: usize = 8;
 
 /// A Tx host.
 #[derive(Default)]
@@ -78,10 +81,13 @@ impl Sender {
         let mut due: Vec<_> = self.due.iter().copied().collect();
         // Retries are kept first, because their results show what became of the attempts amid the faults.
         due.sort_by_key(|(_, ask)| workload.asks[*ask].tries == 0);
-        let excess = due.into_iter().skip(DUE_MAX);
-        for (at, ask) in excess {
-            self.due.remove(&(at, ask));
-            workload.finish(ask);
+        let mut work = 0;
+        for (at, ask) in due {
+            work += if self.turn.is_some() && workload.asks[ask].tries > 0 { RETRY_IN_ORDER } else { 1 };
+            if work > DUE_MAX {
+                self.due.remove(&(at, ask));
+                workload.finish(ask);
+            }
         }
     }
 }
@@ -478,15 +484,19 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use super::{DUE_MAX, Sender, Workload};
+    use super::{DUE_MAX, RETRY_IN_ORDER, Sender, Turn, Workload};
 
     /// Limits a sender whose retries are due after its new requests. Returns how many of each it has left.
     fn left_of(new: usize, retries: usize) -> (usize, usize) {
+        left_in_turn(None, new, retries)
+    }
+
+    fn left_in_turn(turn: Option<Turn>, new: usize, retries: usize) -> (usize, usize) {
         let mut workload = Workload::of(&mut fastrand::Rng::with_seed(0), 1, new + retries, 1);
         for ask in &mut workload.asks[new..] {
             ask.tries = 1;
         }
-        let mut sender = Sender { due: (0..new + retries).map(|ask| (0, ask)).collect(), ..Sender::default() };
+        let mut sender = Sender { due: (0..new + retries).map(|ask| (0, ask)).collect(), turn, ..Sender::default() };
         sender.limit_due(&mut workload);
         assert_eq!(workload.open, sender.due.len());
         let new_left = sender.due.range(..(0, new)).count();
@@ -499,5 +509,13 @@ mod tests {
         assert_eq!(left_of(DUE_MAX + 1, 0), (DUE_MAX, 0));
         assert_eq!(left_of(DUE_MAX, 20), (DUE_MAX - 20, 20));
         assert_eq!(left_of(10, DUE_MAX + 1), (0, DUE_MAX));
+    }
+
+    #[test]
+    fn a_retry_of_a_sender_in_order_counts_for_a_round() {
+        let turn = Some(Turn { port: 1, call: 1, is_resumed: false });
+        assert_eq!(left_in_turn(turn, DUE_MAX, 0), (DUE_MAX, 0));
+        assert_eq!(left_in_turn(turn, DUE_MAX, 20), (DUE_MAX - 20 * RETRY_IN_ORDER, 20));
+        assert_eq!(left_in_turn(turn, 10, DUE_MAX), (0, DUE_MAX / RETRY_IN_ORDER));
     }
 }
