@@ -278,6 +278,8 @@
 //! | S373 | under overload, one server has a slower disk than the majority | R-KEEP-UP | `timed` |
 //! | S374 | one server's disk stays far too slow for the load | R-KEEP-UP | `timed` |
 //! | S375 | a server needs a state transfer under overload | R-KEEP-UP | `timed` |
+//! | S376 | a deaf server has promised a ballot, and holds frames that the owner has not acknowledged | R-FENCE | `scenarios` |
+//! | S377 | a server crashes whenever it has been promoted, and D is longer than a short life | R-JOIN | `scenarios` |
 
 use std::fmt;
 

@@ -103,11 +103,12 @@ impl<W: Copy> Replica<W> {
         let Some(&value) = self.state.change.chosen() else { return };
         let mut buf = [0; CONFIG_LEN_MAX];
         let accept = Accept { epoch: self.epoch(), ballot: self.fence(), value: value.body().view_in(&mut buf) };
+        let takes_frames_along = self.state.change.takes_frames_along();
         for peer in self.quorum.peers() - self.state.change.voters(accept.ballot) {
             self.send_message(To::One(peer), out, |body| accept.put(body));
             let Some(report) = self.state.change.reports()[peer.index()] else { continue };
             for row in self.streams.open_rows() {
-                if base_in(&value, self.streams[row].id) > report.lens[row] {
+                if takes_frames_along && base_in(&value, self.streams[row].id) > report.lens[row] {
                     self.send_missing(now, peer, row, report.lens[row], out);
                 }
             }

@@ -181,6 +181,8 @@ pub(crate) struct Change {
     promised_at: LocalTime,
     /// When to send the message of the current phase, or send it again.
     send_at: LocalTime,
+    /// How often the message of the current phase has been sent.
+    sends: u32,
     pub(crate) takeover: Takeover,
     /// A ballot whose owner has restarted, or 0.
     orphan: u32,
@@ -286,6 +288,7 @@ impl Change {
         self.reason = Some(reason);
         self.promised_at = now;
         self.send_at = now;
+        self.sends = 0;
         self.began_at.get_or_insert(now);
         self.note_ballot(ballot);
         if owner_of(ballot, voter.quorum) == voter.quorum.me() {
@@ -425,6 +428,7 @@ impl Change {
         self.accepted = Some(proposal);
         self.on_vote(me, proposal.ballot, proposal.digest);
         self.send_at = now;
+        self.sends = 0;
     }
 }
 
@@ -688,6 +692,13 @@ impl Change {
 
     pub(crate) fn send_at(&mut self, at: LocalTime) {
         self.send_at = at;
+    }
+
+    /// Counts a REPORT or an ACCEPT, and returns whether frames go with it: they do with the first, the second, the
+    /// fourth, and so on. A deaf server retransmits for ever, and would otherwise flood the ballot's owner (S376).
+    pub(super) fn takes_frames_along(&mut self) -> bool {
+        self.sends = self.sends.saturating_add(1);
+        self.sends.is_power_of_two()
     }
 
     pub(super) fn is_send_due(&self, now: LocalTime) -> bool {

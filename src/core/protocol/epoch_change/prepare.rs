@@ -3,7 +3,8 @@
 //! **Why.** A member that promises a ballot stops acknowledging in this epoch (the *fence*), and only then reports what
 //! it holds. So the reports of a majority cover everything decided in the epoch.
 //! **Invariants**: a report is built after the fence, since cached values could miss an acknowledged frame (S4, S28).
-//! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
+//! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report, and ever fewer of its
+//! retransmissions; the rest is pulled.
 use ordain_types::{FrameNo, ROWS_MAX, ServerId};
 use ordain_wire::Few;
 use ordain_wire::config::CONFIG_LEN_MAX;
@@ -75,6 +76,9 @@ impl<W: Copy> Replica<W> {
         self.send_message(To::One(owner), out, |body| report.put(body));
         if !self.state.change.heirs().is_empty() {
             // What an heir holds is not known, and the change may wait for long. The owner pulls what it lacks.
+            return;
+        }
+        if !self.state.change.takes_frames_along() {
             return;
         }
         for row in self.streams.open_rows() {

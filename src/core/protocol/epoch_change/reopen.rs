@@ -3,7 +3,8 @@
 //!
 //! **Why a back-off.** A change stalls all servers for about one and a half round trips, and a flapping server must
 //! cost only a bounded share of the time (S35). Without a back-off, a reopening is immediate. A
-//! crash stalls them for D, so the back-off also holds for the successor of a member that died young (S254).
+//! crash stalls them for D, so the back-off also holds for the successor of a member that died young (S254). That one
+//! waits for at least twice D, which a slow third server can make longer than the first few back-offs (S377).
 //! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
 //! waits for the flapping server anyway, so that gets its stream at once (S64).
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute.
@@ -17,7 +18,7 @@ use crate::membership::promotion::{Candidate, Candidates};
 const BACKOFF_MIN: Span = Span::millis(10);
 const BACKOFF_MAX: Span = Span::secs(10);
 const HALF_LIFE: Span = Span::secs(60);
-/// A stream that is closed sooner than this after it was opened counts against the promotion of a successor.
+/// A member that dies sooner than this after its stream was opened counts against the promotion of a successor.
 const SHORT_LIFE: Span = Span::secs(1);
 
 /// The back-off of one server.
@@ -95,11 +96,14 @@ impl Reopen {
         if !can_wait {
             return Some(candidate);
         }
+        let wait = wait.max(Span::new(2 * roster.crash_stall.get()).min(SHORT_LIFE));
+        // A stream stays open until its writer's death is noticed, which is no part of that writer's life.
+        let life_counts_from = opened_at.plus(roster.crash_stall);
         let allowed_at = if roster.writers.contains(server) {
             // The promotion would close the predecessor's stream, so the back-off counts from that stream's opening. It
             // ends early once the stream has lasted for `SHORT_LIFE`, since only short lives are penalized.
-            opened_at.plus(wait.min(SHORT_LIFE))
-        } else if closed_at.since(opened_at) < SHORT_LIFE {
+            life_counts_from.plus(wait.min(SHORT_LIFE))
+        } else if closed_at.since(life_counts_from) < SHORT_LIFE {
             closed_at.plus(wait)
         } else {
             candidate.ready_at

@@ -1,5 +1,5 @@
-//! What this server currently knows about the members, as sets. Changes on request and graceful stops depend on it.
-use ordain_types::ServerSet;
+//! What this server currently knows about the members. Changes on request and graceful stops depend on it.
+use ordain_types::{ServerSet, Span};
 
 use crate::quorum::Quorum;
 
@@ -21,6 +21,8 @@ pub(crate) struct Roster {
     pub(crate) leavers: ServerSet,
     /// Ask for a stream, and are not suspected.
     pub(crate) want_stream: ServerSet,
+    /// For how long the crash of a writer holds up the order.
+    pub(crate) crash_stall: Span,
 }
 
 impl Roster {

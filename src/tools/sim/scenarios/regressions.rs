@@ -362,6 +362,53 @@ fn s254_a_server_that_keeps_crashing_holds_up_the_order_less_and_less() {
     assert!(crashes < 12);
 }
 
+/// As above, but each stream lasts for more than a second, since that is how long it takes to notice the crash.
+#[test]
+fn s377_a_server_that_keeps_crashing_backs_off_however_long_the_failure_timeout_is() {
+    let mut sim = Sim::formed(3, None);
+    sim.set_failure_timeout(Span::millis(1_100));
+    let began = sim.local;
+    let mut crashes = 0;
+    let mut without_stream_ns = 0;
+    while sim.local - began < Span::secs(8).get() {
+        if sim.replicas[C].is_member() {
+            sim.restart(C);
+            crashes += 1;
+        }
+        let before = sim.local;
+        sim.step(all);
+        if sim.replicas[A].writers().len() == 2 {
+            without_stream_ns += sim.local - before;
+        }
+    }
+    assert!(crashes > 2, "C is promoted again and again");
+    assert!(without_stream_ns > Span::secs(2).get(), "the order could go on for only {without_stream_ns} ns");
+}
+
+/// C promises A's ballot and turns deaf, so it never learns that A has its frame, or that the change is over.
+#[test]
+fn s376_a_deaf_server_sends_its_frames_with_ever_fewer_of_its_reports() {
+    let mut sim = Sim::formed(3, None);
+    sim.set_failure_timeout(Span::secs(10));
+    sim.ask(C, 'x', 1);
+    sim.lose(C, A);
+    sim.lose(C, B);
+    sim.begin_change(A);
+    sim.pass(A, C);
+    assert!(sim.replicas[C].fence() > 0);
+    let mut reports = 0;
+    let mut frames = 0;
+    sim.run(Span::secs(1), |it| {
+        if it.from == C && it.to == A {
+            reports += usize::from(it.has(|message| matches!(message, PeerMessage::Report(_))));
+            frames += it.frames().len();
+        }
+        it.to != C
+    });
+    assert!(reports > 100, "{reports} reports");
+    assert!((1..20).contains(&frames), "{frames} frames went with {reports} reports");
+}
+
 /// Ten successors of C die as soon as they have a stream. The next is sound, but returns only after the back-off that
 /// the schedules allow for, which is longer than their usual time.
 #[test]

@@ -37,6 +37,7 @@ impl<W: Copy> Replica<W> {
             aside: self.aside(),
             leavers: self.leavers(),
             want_stream: if self.wants_open() { asking.with(self.quorum.me()) } else { asking },
+            crash_stall: self.timeouts().promise(),
         }
     }
 
