@@ -394,6 +394,7 @@ fn s376_a_deaf_server_sends_its_frames_with_ever_fewer_of_its_reports() {
     sim.lose(C, A);
     sim.lose(C, B);
     sim.begin_change(A);
+    sim.turn(A);
     sim.pass(A, C);
     assert!(sim.replicas[C].fence() > 0);
     let mut reports = 0;
