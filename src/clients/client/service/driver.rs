@@ -78,11 +78,12 @@ impl Driver {
     /// Rolls back the calls that are not committed.
     pub(super) fn abort_batch(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         let State::Running(running) = &mut self.state else { return Ok(()) };
-        let aborted = running.replica.abort_batch(store);
-        if aborted.is_err() {
+        if let Err(error) = running.replica.abort_batch(store) {
             self.state = State::Stopped;
+            return Err(error.into());
         }
-        Ok(aborted?)
+        running.replica.withdraw_attempt(store);
+        Ok(())
     }
 
     /// Does what can be done within a short while.

@@ -50,9 +50,9 @@ impl ServiceReplica {
         Ok(())
     }
 
-    /// The replica stops for a fault of its store, such as a lock timeout, which must not count against the call. If
-    /// the connection has ended, this fails, and the attempt counts.
-    pub(super) fn withdraw_attempt(&mut self, store: &mut dyn Store) {
+    /// The replica stops or starts over while its process lives on, as for a lock timeout or a restore. That must not
+    /// count against the call. If the connection has ended, this fails, and the attempt counts.
+    pub fn withdraw_attempt(&mut self, store: &mut dyn Store) {
         mutate!(WithdrawAttempt => return);
         if !self.is_attempting || (self.batch.is_amid_call && store.undo().is_err()) {
             return;

@@ -2,11 +2,16 @@
 use ordain_client::{Call, ENDS_PROCESS, Failure};
 use ordain_types::Fix;
 
-use super::steps::{Returned, await_answer, call, has_stopped, order_new, resume, rows, send, start_with, wait_ms};
+use super::steps::{
+    Returned, await_answer, call, freeze_in, has_stopped, order_new, restore_from, resume, rows, send, start_with,
+    wait_ms,
+};
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
 use crate::check::{Broken, hold};
 use crate::services::bank::Kind;
 use crate::services::database::Connection;
+use crate::services::log::FreezePoint;
+use crate::services::plan::{Disaster, Plan};
 use crate::services::replicas::{Function, sound, transfer_of};
 use crate::services::world::World;
 
@@ -65,6 +70,27 @@ fn a_lock_that_outlasts_many_restarts_fails_no_call() {
         resume(world, 0);
         assert!(await_answer(world)?.is_ok());
         Ok(())
+    });
+}
+
+/// The replica's first attempt ends with its process, and a restore makes it start over amid the second.
+#[test]
+fn a_restore_amid_an_attempt_fails_no_call() {
+    assert_needed(Plan { disaster: Disaster::Restore, ..calm_plan(1, 1) }, Fix::WithdrawAttempt, "fails", |world| {
+        start_with(world, &[sound])?;
+        world.replicas[0].process.kill();
+        order_new(world, Kind::Sound, &[SHARD])?;
+        wait_ms(world, 20)?;
+        let backup = world.backup();
+        resume(world, 0);
+        freeze_in(world, FreezePoint::Prepare)?;
+        world.replicas[0].process.kill();
+        resume(world, 0);
+        freeze_in(world, FreezePoint::Prepare)?;
+        restore_from(world, backup)?;
+        world.run_until("the call", |world| rows(world, 0) == 1)?;
+        hold!(world.replicas[0].disk.borrow().rows[0].outcome.is_ok(), "R-ATTEMPTS", "a call fails for a restore");
+        world.finish()
     });
 }
 
