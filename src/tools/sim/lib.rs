@@ -280,6 +280,7 @@
 //! | S375 | a server needs a state transfer under overload | R-KEEP-UP | `timed` |
 //! | S376 | a deaf server has promised a ballot, and holds frames that the owner has not acknowledged | R-FENCE | `scenarios` |
 //! | S377 | a server crashes whenever it has been promoted, and D is longer than a short life | R-JOIN | `scenarios` |
+//! | S378 | the coordinator hears no member, while the others restart in turn without their files | R-BOOTSTRAP | `scenarios` |
 
 use std::fmt;
 

@@ -8,6 +8,8 @@
 //! later without any server changing its incarnation. If a vote is not renewed for [`PLEDGE_TTL`], and another process
 //! of the coordinator asks for it, the voter picks a new incarnation. To the others, that looks like a crash. Silence
 //! alone is no reason: the coordinator may have formed `C_0`, which would then lose its majority (S272).
+//! **Why the votes must overlap.** A voter may still hear of a running instance, and join it. Votes that were given in
+//! turn, as during a rolling restart, therefore do not show that all servers are stateless at once (S378).
 //! **Why every server sends HELLO.** HELLO carries the settings that must match (`settings_exchange`). So a server that
 //! restarts with an edited file learns of the difference before it takes anything from a member.
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance (`rejoin`).
@@ -20,6 +22,8 @@ use crate::quorum::Quorum;
 pub const ASK_EVERY: Span = Span::millis(50);
 /// If the coordinator does not renew a vote within this time, a successor of it may have one.
 pub const PLEDGE_TTL: Span = Span::secs(5);
+/// A vote counts only if it was renewed at most this long before the last voter's first vote, or since.
+const OVERLAP: Span = Span::new(2 * ASK_EVERY.get());
 
 /// The server that forms the instance. `founders` are all servers but those that the settings leave vacant.
 pub(crate) fn coordinator(founders: ServerSet) -> ServerId {
@@ -43,14 +47,17 @@ pub struct Bootstrap {
     has_rival: bool,
     /// At the coordinator, by server: the incarnation that voted, and when it last did.
     votes: [Option<Pledge>; SERVERS_MAX],
+    /// When a process last voted that had not voted before.
+    last_voter_at: LocalTime,
     hello_at: LocalTime,
 }
 
 impl Bootstrap {
-    /// The peers that have not voted yet; elsewhere than at the coordinator, the coordinator until it is heard.
+    /// The peers whose votes are missing; elsewhere than at the coordinator, the coordinator until it is heard.
     pub(crate) fn awaited(&self, me: ServerId, founders: ServerSet) -> ServerSet {
         if me == coordinator(founders) {
-            founders.without(me).filter(|peer| self.votes[peer.index()].is_none())
+            let is_outdated = |vote: Pledge| self.last_voter_at.since(vote.renewed) > OVERLAP;
+            founders.without(me).filter(|peer| self.votes[peer.index()].is_none_or(is_outdated))
         } else if self.voted_for.is_none() || self.has_lapsed {
             founders & ServerSet::of(coordinator(founders))
         } else {
@@ -88,7 +95,10 @@ impl Bootstrap {
     }
 
     pub(crate) fn on_vote(&mut self, now: LocalTime, from: ServerId, incarnation: Incarnation) {
-        self.votes[from.index()] = Some(Pledge { incarnation, renewed: now });
+        let earlier = self.votes[from.index()].replace(Pledge { incarnation, renewed: now });
+        if earlier.is_none_or(|vote| vote.incarnation != incarnation) {
+            self.last_voter_at = now;
+        }
     }
 
     /// Forgets votes that were not repeated recently, and so may have been abandoned.
