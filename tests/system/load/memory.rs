@@ -19,6 +19,28 @@ fn stated(cluster: &Cluster, id: u8) -> u64 {
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 
+/// Beside the stated sum, a server has only its heap and its code. The bound on both is for an optimised build.
+fn assert_within_stated_sum(cluster: &Cluster, id: u8) {
+    let stated = stated(cluster, id);
+    let own = cluster.own_kib(id) << 10;
+    assert!(own <= stated + (HEAP_MIB << 20), "server {id}: {own} bytes of its own, {stated} stated");
+    let resident = cluster.resident_kib(id) << 10;
+    assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
+    let of_files = resident.saturating_sub(own);
+    let code = code_bytes(cluster.pid(id));
+    assert!(of_files <= code + (1 << 20), "server {id}: {of_files} bytes of files, {code} of code");
+}
+
+/// The size of what a process has mapped of its program and its libraries.
+fn code_bytes(pid: u32) -> u64 {
+    let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap();
+    let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+    let code = maps.lines().filter(|line| line.ends_with(program.to_str().unwrap()) || line.contains(".so"));
+    let address = |text| u64::from_str_radix(text, 16).unwrap();
+    let ranges = code.map(|line| line.split(' ').next().unwrap().split_once('-').unwrap());
+    ranges.map(|(start, end)| address(end) - address(start)).sum()
+}
+
 /// Orders `wanted` requests and more, as fast as the machine at hand allows.
 fn order(cluster: &Cluster, wanted: u64, data_bytes: &str) {
     let mut ordered = 0;
@@ -44,9 +66,7 @@ fn memory_stays_within_the_stated_sum() {
     let cluster = Cluster::start(3);
     order(&cluster, 100_000, "0");
     for id in 1..=3 {
-        let resident = cluster.resident_kib(id) << 10;
-        let stated = stated(&cluster, id);
-        assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
+        assert_within_stated_sum(&cluster, id);
     }
 }
 
@@ -106,10 +126,8 @@ fn a_full_laptop_server_takes_no_more_than_the_manual_gives() {
     order(&cluster, 10_000, "1024");
     for id in 1..=3 {
         let own = cluster.own_kib(id) << 10;
-        let resident = cluster.resident_kib(id) << 10;
-        let stated = stated(&cluster, id);
         assert!(own <= (documented("laptop")[0] + HEAP_MIB) << 20, "server {id}: {own} bytes of its own");
-        assert!(resident <= stated + (24 << 20), "server {id}: {resident} bytes resident, {stated} stated");
+        assert_within_stated_sum(&cluster, id);
     }
     let least = DataLimits::LEAST_WITH_LONG_DATA;
     let data = [format!("ledger.retain_data={}", least.retain_data), format!("ledger.backlog={}", least.backlog)];
