@@ -3,8 +3,8 @@
 //! **Why.** A member that promises a ballot stops acknowledging in this epoch (the *fence*), and only then reports what
 //! it holds. So the reports of a majority cover everything decided in the epoch.
 //! **Invariants**: a report is built after the fence, since cached values could miss an acknowledged frame (S4, S28).
-//! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report, and ever fewer of its
-//! retransmissions; the rest is pulled.
+//! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled. Of its retransmissions,
+//! ever fewer carry frames.
 use ordain_types::{FrameNo, ROWS_MAX, ServerId};
 use ordain_wire::Few;
 use ordain_wire::config::CONFIG_LEN_MAX;

@@ -4,7 +4,7 @@
 //! **Why a back-off.** A change stalls all servers for about one and a half round trips, and a flapping server must
 //! cost only a bounded share of the time (S35). Without a back-off, a reopening is immediate. A
 //! crash stalls them for D, so the back-off also holds for the successor of a member that died young (S254). That one
-//! waits for at least twice D, which a slow third server can make longer than the first few back-offs (S377).
+//! waits for at least twice D, up to 1 s, since a slow third server can make D longer than the first back-offs (S377).
 //! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
 //! waits for the flapping server anyway, so that gets its stream at once (S64).
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute.

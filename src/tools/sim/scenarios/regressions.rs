@@ -410,25 +410,32 @@ fn s376_a_deaf_server_sends_its_frames_with_ever_fewer_of_its_reports() {
     assert!((1..20).contains(&frames), "{frames} frames went with {reports} reports");
 }
 
+fn is_pledge(datagram: &Datagram) -> bool {
+    datagram.has(|message| matches!(message, PeerMessage::Pledge(_)))
+}
+
+fn a_hears_only_pledges(datagram: &Datagram) -> bool {
+    datagram.to != A || is_pledge(datagram)
+}
+
 /// A restarts, and hears no member, so it keeps asking for votes. The others restart in turn without their files. Each
 /// votes for A before it hears of the instance, and then rejoins that.
 #[test]
 fn s378_votes_from_a_rolling_restart_form_no_second_instance() {
     let mut sim = Sim::formed(5, None);
     sim.set_failure_timeout(Span::millis(20));
-    let is_vote = |it: &Datagram| it.has(|message| matches!(message, PeerMessage::Pledge(_)));
-    let arrives = |it: &Datagram| it.to != A || is_vote(it);
     sim.restart(A);
     for server in [B, C, D, E] {
         sim.restart(server);
         let mut has_voted = false;
         sim.run(Span::millis(110), |it| {
-            has_voted |= it.from == server && is_vote(it);
-            arrives(it) && (it.to != server || it.from == A)
+            has_voted |= it.from == server && is_pledge(it);
+            let server_hears_only_a = it.to != server || it.from == A;
+            a_hears_only_pledges(it) && server_hears_only_a
         });
         assert!(has_voted);
         assert!(!sim.replicas[A].is_member(), "A has formed an instance beside the running one");
-        sim.run_until(arrives, |sim| sim.replicas[server].is_member());
+        sim.run_until(a_hears_only_pledges, |sim| sim.replicas[server].is_member());
     }
     sim.run_until(all, |sim| sim.replicas[A].is_member());
     assert_eq!(sim.replicas[A].instance(), sim.replicas[B].instance());
