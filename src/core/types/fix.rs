@@ -143,6 +143,10 @@ pub enum Fix {
     StopDespiteYes,
     /// A store of an earlier release is refused if it has applied a call that has failed.
     StopAfterFailedCall,
+    /// R-SEAM: an upgraded store that ends amid a decision takes its checksum from the vote.
+    CompareAcrossSeam,
+    /// R-SEAM: the calls that were waiting when a replica started share no entry.
+    SplitEntriesAtStart,
     /// Only a store of an earlier release may be ahead of the decisions, and have the ledger skip calls.
     SkipOnlyOldCalls,
     /// A replica compares its results with the votes of an earlier release.

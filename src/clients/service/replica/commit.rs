@@ -10,6 +10,7 @@ use ordain_types::{LocalTime, OrderNo, Span, Timestamp, mutate};
 use super::ServiceReplica;
 use super::batch::{OpenBatch, Said};
 use super::calls::Timing;
+use super::seam::Seam;
 use crate::ids::Identity;
 use crate::position::{DataState, VotePosition};
 use crate::record::{Record, original_in};
@@ -73,10 +74,8 @@ impl ServiceReplica {
 
     /// What a decided call of the batch adds to the checksum.
     fn decided_digest(&self, index: usize) -> u64 {
-        let position = self.position_of(index);
-        let counts = !self.decisions.failures.contains_key(&position) && !self.decisions.is_skipped(position);
         match self.batch.tried[index].said {
-            Said::Yes { digest, .. } if counts => digest,
+            Said::Yes { digest, .. } if self.decisions.counts(self.position_of(index)) => digest,
             _ => 0,
         }
     }
@@ -93,14 +92,31 @@ impl ServiceReplica {
                     return Err(Stop::Differs(failed.order, Difference::AppliedFailedCall));
                 }
             }
+            self.find_checksum()?;
         }
         let compared = self.compare(0)?;
         self.adopt(compared);
         Ok(())
     }
 
+    /// R-SEAM: a store without a checksum may adopt the next milestone's only if no call on the way would go uncompared.
+    fn find_checksum(&mut self) -> Result<(), Stop> {
+        mutate!(CompareAcrossSeam => return Ok(()));
+        let end = self.committed();
+        if let Some(next) = self.decisions.milestone_from(end)
+            && self.decisions.next_counted(end) <= next.position
+        {
+            self.position.checksum = Some(self.seam.checksum_at(end, next).ok_or(Stop::VotesGone)?);
+            self.position.compared = self.bookmark.landmark.order;
+        }
+        Ok(())
+    }
+
     fn adopt(&mut self, Compared { position, excused }: Compared) {
         self.position = position;
+        if position.checksum.is_some() {
+            self.seam = Seam::default();
+        }
         self.decisions.forget_through(self.committed(), self.bookmark.landmark.order);
         if let Some(calls) = excused {
             self.warnings.push(format!(

@@ -135,6 +135,22 @@ impl Decisions {
         self.skipped.iter().any(|calls| calls.contains(&position))
     }
 
+    /// Whether the decided call at this position adds its digest to the checksum.
+    pub(super) fn counts(&self, position: u64) -> bool {
+        !self.failures.contains_key(&position) && !self.is_skipped(position)
+    }
+
+    /// The first position after this one that has neither failed nor been skipped. It may still be undecided.
+    pub(super) fn next_counted(&self, after: u64) -> u64 {
+        let mut position = after + 1;
+        while !self.counts(position) {
+            // A skip may cover millions of calls.
+            let skip = self.skipped.iter().find(|calls| calls.contains(&position));
+            position = skip.map_or(position, |calls| *calls.end()) + 1;
+        }
+        position
+    }
+
     pub(super) fn is_vetoed(&self, position: u64) -> bool {
         self.vetoed.contains(&position)
     }

@@ -11,6 +11,7 @@
 //! | `batch`, `pace` | the calls that have run without a commit; how many of them there should be |
 //! | `running` | runs a call, and undoes those that rest on a wrong assumption |
 //! | `commit` | compares the checksum, and commits |
+//! | `seam` | finds the checksum of an upgraded store |
 //! | `voting` | the messages that the replica sends and reads |
 //! | `doubt` | waits for the peers before an exception fails a call |
 //! | `attempts` | fails a call that keeps ending the process |
@@ -25,6 +26,7 @@ mod decisions;
 mod doubt;
 mod pace;
 mod running;
+mod seam;
 mod shards;
 mod voting;
 
@@ -43,6 +45,7 @@ use self::decisions::Decisions;
 use self::doubt::Doubts;
 pub use self::doubt::Peer;
 use self::pace::Pace;
+use self::seam::Seam;
 pub use self::shards::Presence;
 use self::shards::Shards;
 use self::voting::Voting;
@@ -100,6 +103,8 @@ pub struct ServiceReplica {
     position: VotePosition,
     calls: Calls,
     decisions: Decisions,
+    /// Empty once the store has a checksum.
+    seam: Seam,
     batch: OpenBatch,
     pace: Pace,
     voting: Voting,
@@ -131,6 +136,7 @@ impl ServiceReplica {
             position,
             calls: Calls::default(),
             decisions: Decisions::default(),
+            seam: Seam::default(),
             batch: OpenBatch::default(),
             voting: Voting::new(process),
             doubts: Doubts::default(),

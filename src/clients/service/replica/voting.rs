@@ -63,6 +63,8 @@ impl Backoff {
 pub(super) struct Voting {
     process: u64,
     has_said_hello: bool,
+    /// The order number of that hello.
+    hello_at: OrderNo,
     /// It has read a decision that is newer than its hello, and so knows the ledger's present state.
     pub(super) has_joined: bool,
     /// The last message, and when it was sent.
@@ -121,6 +123,7 @@ impl Voting {
         Self {
             process,
             has_said_hello: false,
+            hello_at: OrderNo::default(),
             has_joined: false,
             last_sent: Vec::new(),
             sent_at: LocalTime::default(),
@@ -220,7 +223,7 @@ impl ServiceReplica {
         };
         if self.voting.is_in_flight && transaction.data == self.voting.last_sent {
             if !is_of_comparison(&message) {
-                self.on_read_back(message, now);
+                self.on_read_back(message, transaction.order, now);
                 return Ok(());
             }
             self.voting.is_in_flight = false;
@@ -239,6 +242,7 @@ impl ServiceReplica {
                 return Err(Stop::NameInUse);
             }
             Message::Hello { replica, .. } if replica != self.options.name => self.comparing.on_peers_hello(now),
+            Message::Vote(vote) if self.seeks_checksum() => self.seam.on_vote(&vote, self.committed()),
             Message::Compare(compare) => self.on_compare(&compare, transaction.seq.get(), now),
             Message::Hashes(report) => self.on_hashes(&report, now),
             Message::Doubt { replica, call } => self.doubts.on_peers_doubt(replica, call),
@@ -247,13 +251,21 @@ impl ServiceReplica {
         Ok(())
     }
 
-    fn on_read_back(&mut self, message: Message<'_>, now: LocalTime) {
+    /// Whether the store has no checksum, and the decisions have yet to reach its last call.
+    fn seeks_checksum(&self) -> bool {
+        self.position.checksum.is_none() && self.decisions.standing.decided < self.committed()
+    }
+
+    fn on_read_back(&mut self, message: Message<'_>, order: OrderNo, now: LocalTime) {
         let voting = &mut self.voting;
         voting.is_in_flight = false;
         voting.refused_at = None;
         voting.awaits_decision = matches!(message, Message::Hello { .. } | Message::Vote(_) | Message::Skip { .. });
         match message {
-            Message::Hello { .. } => voting.has_said_hello = true,
+            Message::Hello { .. } => {
+                voting.has_said_hello = true;
+                voting.hello_at = order;
+            }
             Message::Rival(process) => voting.rival = voting.rival.filter(|rival| *rival != process),
             Message::Overruled { .. } => voting.overruled_by = None,
             Message::Doubt { call, .. } => self.doubts.on_announced(call, now),
@@ -280,6 +292,9 @@ impl ServiceReplica {
             self.voting.remind = Backoff(REMIND_AFTER);
         }
         self.decisions.add(decision, transaction, now);
+        if self.position.checksum.is_none() {
+            self.seam.on_decision(decision, &self.decisions, self.committed());
+        }
         self.must_check = true;
         self.review_doubt();
         let voting = &mut self.voting;
@@ -443,8 +458,11 @@ impl ServiceReplica {
             read: tried.read,
             strangers: self.strangers(call),
         };
-        // Consecutive successes of this service alone share one entry.
-        if let (true, Answer::Yes { digest: sum, .. }) = (call.is_local, &mut entry.answer) {
+        // Consecutive successes of this service alone share one entry. Those from before the replica's start do not,
+        // because a peer's upgraded store may end at any of them (R-SEAM).
+        let may_share = call.is_local && call.order > self.voting.hello_at;
+        mutate!(SplitEntriesAtStart => let may_share = call.is_local);
+        if let (true, Answer::Yes { digest: sum, .. }) = (may_share, &mut entry.answer) {
             for next in (index + 1..self.batch.tried.len()).take_while(|next| self.calls[*next].is_local) {
                 let Said::Yes { digest, .. } = self.batch.tried[next].said else { break };
                 *sum = sum.wrapping_add(digest);

@@ -1,13 +1,17 @@
 //! Stores of an earlier release go on, wherever they have stopped.
+use ordain_client::Call;
 use ordain_types::{Fix, NodeId, OrderNo};
 
 use super::steps::{
-    expect_stop, has_warned, restore_from, resume, rows, settle_a_call, transfer, veto_last_call, wait_ms,
+    Returned, expect_stop, has_stopped, has_warned, restore_from, resume, rows, settle_a_call, transfer,
+    veto_last_call, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
-use crate::check::Broken;
+use crate::check::{Broken, hold};
 use crate::services::bank::{Kind, Transfer, Verdicts};
 use crate::services::coverage::Tried;
+use crate::services::database::Connection;
+use crate::services::replicas::sound;
 use crate::services::world::World;
 
 /// Orders calls of these kinds, of which the first `voted` get votes. Each store then applies so many.
@@ -74,6 +78,45 @@ fn a_store_that_is_ahead_adopts_the_checksum_of_the_votes_that_its_peer_has_sent
         world.run_until("the first replica", |world| rows(world, 0) == 4)?;
         world.finish()
     });
+}
+
+/// Orders calls of these kinds, of which the second store has `ahead`, and lets the first replica decide them all.
+fn overtake_old_store(world: &mut World, kinds: &[Kind], ahead: usize) -> Result<(), Broken> {
+    leave_behind(world, &[SHARD], kinds, 0, &[1, ahead])?;
+    resume(world, 0);
+    world.run_until("the first replica", |world| rows(world, 0) == kinds.len())
+}
+
+/// The first replica's votes double in size, so one of them covers the calls 9 to 16.
+#[test]
+fn a_store_that_ends_amid_a_decision_is_compared_from_its_first_new_call() {
+    fn differs_once(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+        let result = sound(database, call)?;
+        Ok(if call.seq.get() == 11 { b"another result".to_vec() } else { result })
+    }
+    assert_needed(calm_plan(1, 2), Fix::CompareAcrossSeam, "goes on", |world| {
+        overtake_old_store(world, &[Kind::Sound; 20], 10)?;
+        world.replicas[1].function = Some(differs_once);
+        world.replicas[1].stays_stopped = true;
+        expect_stop(world, 1, "differ from those of the replica that voted first")
+    });
+}
+
+#[test]
+fn a_sound_store_goes_on_wherever_it_ends_amid_a_decision() {
+    let mut kinds = [Kind::Sound; 20];
+    (kinds[6], kinds[12]) = (Kind::Unwanted, Kind::Malformed);
+    let go_on = |world: &mut World, ahead| {
+        overtake_old_store(world, &kinds, ahead)?;
+        resume(world, 1);
+        world.run_until("the second replica", |world| rows(world, 1) == kinds.len() || has_stopped(world, 1))?;
+        hold!(!has_stopped(world, 1), "I53", "a sound replica stops: {:?}", world.replicas[1].last_stop);
+        world.finish()
+    };
+    for ahead in 2..=kinds.len() {
+        assert_passes(calm_plan(1, 2), |world| go_on(world, ahead));
+    }
+    assert_needed(calm_plan(1, 2), Fix::SplitEntriesAtStart, "no longer have", |world| go_on(world, 10));
 }
 
 #[test]
