@@ -147,6 +147,8 @@ pub enum Fix {
     CompareAcrossSeam,
     /// R-SEAM: the calls that were waiting when a replica started share no entry.
     SplitEntriesAtStart,
+    /// R-SEAM: the servers keep the decision whose checksum a store has adopted, until it has committed that.
+    KeepAdoptedDecision,
     /// Only a store of an earlier release may be ahead of the decisions, and have the ledger skip calls.
     SkipOnlyOldCalls,
     /// A replica compares its results with the votes of an earlier release.

@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use ordain_types::duration::readable;
-use ordain_types::{LocalTime, OrderNo, Span, Timestamp, mutate};
+use ordain_types::{LocalTime, OrderNo, ParticipantSeq, Span, Timestamp, mutate};
 
 use super::ServiceReplica;
 use super::batch::{OpenBatch, Said};
@@ -67,7 +67,10 @@ impl ServiceReplica {
             has_decline = false;
         }
         if let Some(milestone) = self.decisions.milestone_through(self.committed() + count as u64) {
-            position.read = milestone.last_read;
+            // R-SEAM: until the store has a checksum, a restart needs this decision again.
+            let is_needed = self.stored_position.checksum.is_none();
+            mutate!(KeepAdoptedDecision => let is_needed = false);
+            position.read = ParticipantSeq::new(milestone.last_read.get() - u64::from(is_needed));
         }
         Ok(Compared { position, excused })
     }
@@ -99,15 +102,27 @@ impl ServiceReplica {
         Ok(())
     }
 
-    /// R-SEAM: a store without a checksum may adopt the next milestone's only if no call on the way would go uncompared.
+    /// R-SEAM: a store without a checksum adopts the next milestone's only if no call on the way would go uncompared.
     fn find_checksum(&mut self) -> Result<(), Stop> {
         mutate!(CompareAcrossSeam => return Ok(()));
         let end = self.committed();
-        if let Some(next) = self.decisions.milestone_from(end)
-            && self.decisions.next_counted(end) <= next.position
-        {
-            self.position.checksum = Some(self.seam.checksum_at(end, next).ok_or(Stop::VotesGone)?);
-            self.position.compared = self.bookmark.landmark.order;
+        let next = self.decisions.milestone_from(end).filter(|next| self.decisions.next_counted(end) <= next.position);
+        let Some(next) = next else { return Ok(()) };
+        let order = self.bookmark.landmark.order;
+        self.position.checksum = self.seam.checksum_at(end, next);
+        // A store that was trusted may have committed some of those calls since.
+        let is_trusted = self.options.trust_through > order || self.position.compared > OrderNo::default();
+        if self.position.checksum.is_none() && !is_trusted {
+            let text = format!(
+                "its store is from an earlier release, and its first new results cannot be compared with those of the \
+                 replica that voted first. Start it from a copy of that replica's store, or set `trust_through` to {} \
+                 to go on without this comparison",
+                order.next()
+            );
+            return Err(Stop::Store(text.into()));
+        }
+        if self.position.compared == OrderNo::default() {
+            self.position.compared = order;
         }
         Ok(())
     }

@@ -24,6 +24,8 @@ const REMIND_AFTER: Span = Span::secs(1);
 /// A decision follows its vote at once, unless it has found no room.
 const WITHHELD_AFTER: Span = Span::millis(300);
 const PAUSE_MAX: Span = Span::secs(60);
+/// So many calls after the last skipped one may get an entry each. The limit keeps the votes short at later starts.
+const OLD_LEAD_MAX: u64 = 50_000;
 
 /// What the other shards have been told of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -458,9 +460,8 @@ impl ServiceReplica {
             read: tried.read,
             strangers: self.strangers(call),
         };
-        // Consecutive successes of this service alone share one entry. Those from before the replica's start do not,
-        // because a peer's upgraded store may end at any of them (R-SEAM).
-        let may_share = call.is_local && call.order > self.voting.hello_at;
+        // Consecutive successes of this service alone share one entry.
+        let may_share = call.is_local && !self.may_end_old_store(index);
         mutate!(SplitEntriesAtStart => let may_share = call.is_local);
         if let (true, Answer::Yes { digest: sum, .. }) = (may_share, &mut entry.answer) {
             for next in (index + 1..self.batch.tried.len()).take_while(|next| self.calls[*next].is_local) {
@@ -472,6 +473,12 @@ impl ServiceReplica {
         }
         entry.write(bytes);
         entry.calls.into()
+    }
+
+    /// R-SEAM: whether a peer may have applied this call under an earlier release.
+    fn may_end_old_store(&self, index: usize) -> bool {
+        self.calls[index].order < self.voting.hello_at
+            && self.position_of(index) <= self.decisions.standing.skipped + OLD_LEAD_MAX
     }
 
     /// The mask of a call's participants that are missing in `together`. Only the ledger knows which are services.

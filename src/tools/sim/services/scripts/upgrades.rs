@@ -1,9 +1,9 @@
 //! Stores of an earlier release go on, wherever they have stopped.
 use ordain_client::Call;
-use ordain_types::{Fix, NodeId, OrderNo};
+use ordain_types::{Fix, Mutated, NodeId, OrderNo};
 
 use super::steps::{
-    Returned, expect_stop, has_stopped, has_warned, restore_from, resume, rows, settle_a_call, transfer,
+    Returned, call, expect_stop, has_stopped, has_warned, restore_from, resume, rows, send, settle_a_call, transfer,
     veto_last_call, wait_ms,
 };
 use super::{OTHER, SHARD, assert_needed, assert_passes, calm_plan};
@@ -11,6 +11,7 @@ use crate::check::{Broken, hold};
 use crate::services::bank::{Kind, Transfer, Verdicts};
 use crate::services::coverage::Tried;
 use crate::services::database::Connection;
+use crate::services::plan::{Plan, Retention};
 use crate::services::replicas::sound;
 use crate::services::world::World;
 
@@ -116,7 +117,45 @@ fn a_sound_store_goes_on_wherever_it_ends_amid_a_decision() {
     for ahead in 2..=kinds.len() {
         assert_passes(calm_plan(1, 2), |world| go_on(world, ahead));
     }
-    assert_needed(calm_plan(1, 2), Fix::SplitEntriesAtStart, "no longer have", |world| go_on(world, 10));
+    assert_needed(calm_plan(1, 2), Fix::SplitEntriesAtStart, "cannot be compared", |world| go_on(world, 10));
+}
+
+#[test]
+fn a_store_that_ends_amid_a_shared_entry_stops_unless_it_is_trusted() {
+    assert_passes(calm_plan(1, 2), |world| {
+        // The first replica votes as it does on calls that come after its hello.
+        Fix::undo(Mutated::new(Fix::SplitEntriesAtStart));
+        let overtaken = overtake_old_store(world, &[Kind::Sound; 20], 10);
+        Fix::undo(Mutated::NONE);
+        overtaken?;
+        world.replicas[1].stays_stopped = true;
+        expect_stop(world, 1, "set `trust_through` to 11")?;
+        world.replicas[1].trust_through = OrderNo::new(11);
+        resume(world, 1);
+        world.run_until("the second replica", |world| rows(world, 1) == 20)?;
+        world.finish()
+    });
+}
+
+/// The replica votes on the second call, and is away while that is decided and its vote leaves retention.
+#[test]
+fn an_old_store_goes_on_after_a_long_absence_between_its_skip_and_its_first_commit() {
+    let plan = Plan { retention: Retention::Few, ..calm_plan(2, 1) };
+    assert_needed(plan, Fix::KeepAdoptedDecision, "cannot be compared", |world| {
+        leave_behind(world, &[SHARD, OTHER], &[Kind::Sound; 2], 0, &[1, 1])?;
+        resume(world, 0);
+        wait_ms(world, 1_000)?;
+        world.replicas[0].process.kill();
+        resume(world, 1);
+        world.run_until("the decision", |world| rows(world, 1) == 2)?;
+        send(world, 100, &[OTHER])?;
+        wait_ms(world, 70)?;
+        assert!(call(world, Kind::Sound, &[OTHER])?.is_ok());
+        resume(world, 0);
+        world.run_until("the first replica", |world| rows(world, 0) == 2 || has_stopped(world, 0))?;
+        hold!(!has_stopped(world, 0), "I53", "a sound replica stops: {:?}", world.replicas[0].last_stop);
+        world.finish()
+    });
 }
 
 #[test]
