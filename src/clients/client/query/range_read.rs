@@ -139,6 +139,8 @@ pub(super) struct Retry {
     first: LocalTime,
     last: LocalTime,
     tries: u32,
+    /// An answer can have several pieces, of which the first gives the best bound.
+    is_answered: bool,
 }
 
 impl Retry {
@@ -158,11 +160,16 @@ impl Retry {
         self.tries += 1;
     }
 
-    /// The answer to a repeated request only bounds the round trip, which is still better than a guess.
-    pub(super) fn answered(&self, now: LocalTime, round_trip: &mut RttEstimator) {
-        if self.tries == 1 || (self.tries > 1 && !round_trip.is_measured()) {
-            // A longer wait comes from a pause of either process.
-            round_trip.sample(now.since(self.first).min(SERVER_TIMEOUT));
+    /// The answer to a repeated request only bounds the round trip, since the server may have held it back. That bound
+    /// serves as the guess, which the first real sample replaces.
+    pub(super) fn answered(&mut self, now: LocalTime, round_trip: &mut RttEstimator) {
+        // A longer wait comes from a pause of either process.
+        let took = now.since(self.first).min(SERVER_TIMEOUT);
+        if self.tries == 1 {
+            round_trip.sample(took);
+        } else if self.tries > 1 && !self.is_answered && !round_trip.is_measured() {
+            *round_trip = RttEstimator::new(Span::new(2 * took.get()));
         }
+        self.is_answered = true;
     }
 }

@@ -1,17 +1,17 @@
 //! Scenarios in which a client must keep its requests from a server that cannot order them (R-HEALTH-CHECK).
 use std::collections::VecDeque;
 
-use ordain_client::{Choice, Options};
+use ordain_client::{Choice, Options, Registry};
 use ordain_os::poll::pause;
 use ordain_types::Span;
-use ordain_wire::client::{ToServer, parse_to_server};
+use ordain_wire::client::{ToClient, ToServer, parse_to_server};
 
 use crate::check::{Broken, hold};
 use crate::cluster::{MS, Transit};
 use crate::scenarios::archives::passes;
 use crate::scenarios::testbed::users::{DATA, PARTICIPANT, Task};
 use crate::scenarios::testbed::{OFF, SECOND, Setup, Testbed, id};
-use crate::script::A;
+use crate::script::{A, B};
 use crate::world::datagrams::Endpoint;
 
 const RULE: &str = "R-HEALTH-CHECK";
@@ -159,6 +159,31 @@ fn a_server_whose_replies_come_late_gets_no_request() {
         cluster.join(&sender);
         hold!(during == 0, RULE, "{during} requests go to A while it is late");
         hold!(after.requests > 0, RULE, "A stays unused after its return: {after:?}");
+        Ok(())
+    });
+}
+
+/// A server holds a query back during an epoch change. Here, the reader's first datagrams are lost instead.
+#[test]
+fn a_late_first_answer_does_not_make_a_reader_wait_long_for_dead_servers() {
+    passes(Setup::of(&[OFF; 5]), |cluster| {
+        cluster.lose(|datagram| datagram.tells(|message| matches!(message, ToClient::Backlogs(_))));
+        let operator = cluster.spawn(|connector| {
+            let mut registry = Registry::from(connector.reader(Span::secs(60)).unwrap());
+            registry.list().unwrap();
+            registry.list().unwrap();
+            pause(Span::secs(1)).unwrap();
+            registry.list().unwrap();
+        });
+        cluster.run(200 * MS);
+        cluster.heal();
+        cluster.run(300 * MS);
+        cluster.kill(A);
+        cluster.kill(B);
+        cluster.run(2 * SECOND);
+        let is_in_time = operator.is_done();
+        cluster.join(&operator);
+        hold!(is_in_time, "stuck", "the reader still waits for a dead server");
         Ok(())
     });
 }
