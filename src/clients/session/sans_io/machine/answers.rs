@@ -309,7 +309,10 @@ impl Machine {
             // This rare path borrows a copy, so that the compiler may keep the view itself in registers.
             self.on_provisional(now, server, slot, &{ *view }, sink);
         } else {
-            self.finish(slot, End::Ordered(*view), view.head().order, sink);
+            // A lookup may find another sender's place of the same id, with which a late answer need not agree.
+            let is_sought = self.pool.get(slot).lateness == Lateness::Sought;
+            let own_order = if is_sought { OrderNo::default() } else { view.head().order };
+            self.finish(slot, End::Ordered(*view), own_order, sink);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! R-LATE: whatever happens between a late retry's refusal, its lookup and its next attempt, it gets one place.
 use ordain_client::{Ask, Options, OrderError, RetryToken, SendError};
+use ordain_os::poll;
 use ordain_types::{Fix, Span, TxId};
 use ordain_wire::client::ToClient;
 
@@ -215,4 +216,35 @@ fn each_refused_request_of_a_run_is_judged_by_its_own_id_and_data() {
     let mut cluster = formed();
     let sender = cluster.client_name;
     script(&mut cluster, sender, 20);
+}
+
+/// Another sender repeats the id without its token, long enough afterwards to get a second place. The archive loses
+/// the first, so a lookup finds the second. The first answer, which comes last, is then no sign of a broken cluster.
+#[test]
+fn a_place_that_a_lookup_has_found_does_not_contradict_a_late_answer() {
+    passes(Setup::of(&[AMPLE]), |cluster| {
+        let tx = cluster.new_tx();
+        let sender = cluster.spawn(move |connector| {
+            let mut client = connector.connect(Options::default()).unwrap();
+            let place = client.send(tx, &[PARTICIPANT], DATA).unwrap();
+            poll::pause(Span::secs(2)).unwrap();
+            client.poll(Span::millis(1)).unwrap();
+            (place.order.get(), client.counters().machine)
+        });
+        let user = sender.user;
+        cluster.lose(move |datagram| datagram.tells(|message| matches!(message, ToClient::Answer(_))));
+        cluster.run_until("the answer", |it| !it.lost.is_empty());
+        let answer = cluster.lost[0].clone();
+        cluster.lose(move |datagram| datagram.is_of_user(user));
+        cluster.send(2 * PAST_IDS);
+        let second = cluster.attempt(tx, DATA, None).result.unwrap();
+        cluster.delete_file(&[A], 1);
+        cluster.heal();
+        cluster.run(SECOND);
+        cluster.deliver_late(&answer);
+        let (told, counters) = cluster.join(&sender);
+        assert!(told == second && counters.late > 0, "the sender is told {told}: {counters:?}");
+        hold!(counters.duplicates == 0, "I20", "the client reports two places for one request");
+        Ok(())
+    });
 }
