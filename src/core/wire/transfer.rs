@@ -78,6 +78,8 @@ pub struct Transfer {
     covered: u64,
     /// Nothing from here on was ever requested.
     untouched: u64,
+    /// How many more bytes may come without a request.
+    unrequested: usize,
     slots: usize,
     free: Vec<usize>,
     /// The chunks in flight on the shortest path, and the most on any.
@@ -103,6 +105,7 @@ impl Transfer {
             segments: VecDeque::with_capacity(slots),
             covered: 0,
             untouched: 0,
+            unrequested: 0,
             slots,
             free: (0..slots).rev().collect(),
             usual,
@@ -131,8 +134,15 @@ impl Transfer {
         self.next = range.start;
         self.covered = range.start;
         self.untouched = range.start;
+        self.unrequested = 0;
         self.end = range.end;
         self.density.was_full = false;
+    }
+
+    /// The sender may also send the next so many bytes unasked. Such a chunk can pass for the answer to a request, and
+    /// would give too short a round trip. The path would then seem to have a queue, and any loss would be congestion.
+    pub const fn expect_unrequested(&mut self, bytes: usize) {
+        self.unrequested = bytes;
     }
 
     /// Starts with a small window again.
@@ -189,7 +199,8 @@ impl Transfer {
         };
         let is_repeated = repeated.is_some();
         let range = repeated.or_else(|| self.take_fresh())?;
-        let transmission = if range.start < self.untouched { Transmission::Repeated } else { Transmission::First };
+        let is_ambiguous = range.start < self.untouched || self.unrequested > 0;
+        let transmission = if is_ambiguous { Transmission::Repeated } else { Transmission::First };
         self.window.on_sent(now, range.clone(), transmission);
         self.untouched = self.untouched.max(range.end);
         Some((range, is_repeated))
@@ -283,6 +294,7 @@ impl Transfer {
             // It is a duplicate, or does not line up with what is requested now, or there is no slot for it.
             _ => return None,
         }
+        self.unrequested = self.unrequested.saturating_sub(bytes);
         self.density.note(range.end - range.start, bytes as u64);
         // A slot is always free here: there are no more segments than slots, and this segment has none yet.
         let slot = self.free.pop();
@@ -311,5 +323,24 @@ impl Transfer {
         self.next = range.end;
         self.free.extend(slot);
         slot
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_round_trip_is_measured_while_a_chunk_may_have_come_unasked() {
+        let mut transfer = Transfer::new(8, 8, RttEstimator::new(Span::secs(1)));
+        transfer.seek(0..1_000);
+        transfer.expect_unrequested(1_500);
+        let measured = [0, 10, 20].map(|millis| {
+            let now = LocalTime::default().plus(Span::millis(millis));
+            let (range, _) = transfer.request(now).unwrap();
+            transfer.arrived(now.plus(Span::millis(1)), range, 1_000).unwrap();
+            transfer.round_trip().is_measured()
+        });
+        assert_eq!(measured, [false, false, true]);
     }
 }

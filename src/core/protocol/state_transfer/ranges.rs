@@ -87,9 +87,10 @@ impl Ranges {
         self.window.round_trip_mut()
     }
 
-    /// Prepares for what follows a snapshot's first datagram.
-    pub(super) fn begin(&mut self, first: &Snap<'_>) {
+    /// Prepares for what follows a snapshot's first datagram, which is a part of a credit of so many bytes.
+    pub(super) fn begin(&mut self, first: &Snap<'_>, credit: usize) {
         self.window.seek(first.to..first.end);
+        self.window.expect_unrequested(credit);
         self.window.slow_start();
     }
 

@@ -385,7 +385,7 @@ impl SnapshotReceiver {
             }
             self.spare.begin();
         }
-        self.ranges.begin(snap);
+        self.ranges.begin(snap, CREDIT as usize);
         // The loader may still hold the progress of an earlier transfer.
         self.loader.clear();
         transfer.begin(now, from, snap);
