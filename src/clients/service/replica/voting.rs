@@ -64,9 +64,8 @@ impl Backoff {
 #[derive(Debug)]
 pub(super) struct Voting {
     process: u64,
-    has_said_hello: bool,
-    /// The order number of that hello.
-    hello_at: OrderNo,
+    /// The order number of its hello, once it has read that back.
+    hello_at: Option<OrderNo>,
     /// It has read a decision that is newer than its hello, and so knows the ledger's present state.
     pub(super) has_joined: bool,
     /// The last message, and when it was sent.
@@ -124,8 +123,7 @@ impl Voting {
     pub(super) fn new(process: u64) -> Self {
         Self {
             process,
-            has_said_hello: false,
-            hello_at: OrderNo::default(),
+            hello_at: None,
             has_joined: false,
             last_sent: Vec::new(),
             sent_at: LocalTime::default(),
@@ -230,14 +228,14 @@ impl ServiceReplica {
             }
             self.voting.is_in_flight = false;
         }
-        let Voting { process: own_process, has_said_hello, .. } = self.voting;
+        let Voting { process: own_process, hello_at, .. } = self.voting;
         match message {
             Message::Decision(decision) if is_from_ledger(transaction) => {
                 return self.on_decision(&decision, transaction, now);
             }
             // R-NAMESAKE: the later process stops. A dead predecessor cannot ask for that, since it reads no hello.
             Message::Hello { replica, process } if replica == self.options.name && process != own_process => {
-                self.voting.rival = has_said_hello.then_some(process);
+                self.voting.rival = hello_at.is_some().then_some(process);
             }
             Message::Rival(process) if process == own_process => {
                 mutate!(FindNamesake => return Ok(()));
@@ -264,10 +262,7 @@ impl ServiceReplica {
         voting.refused_at = None;
         voting.awaits_decision = matches!(message, Message::Hello { .. } | Message::Vote(_) | Message::Skip { .. });
         match message {
-            Message::Hello { .. } => {
-                voting.has_said_hello = true;
-                voting.hello_at = order;
-            }
+            Message::Hello { .. } => voting.hello_at = Some(order),
             Message::Rival(process) => voting.rival = voting.rival.filter(|rival| *rival != process),
             Message::Overruled { .. } => voting.overruled_by = None,
             Message::Doubt { call, .. } => self.doubts.on_announced(call, now),
@@ -302,7 +297,7 @@ impl ServiceReplica {
         let voting = &mut self.voting;
         voting.awaits_decision = false;
         voting.is_decision_withheld = false;
-        voting.has_joined = voting.has_said_hello;
+        voting.has_joined = voting.hello_at.is_some();
         if decision.standing.pending == 0 && !voting.is_in_flight {
             // Whatever is still undecided was dropped, perhaps before its hints had left.
             voting.on_dropped();
@@ -366,7 +361,7 @@ impl ServiceReplica {
         let voting = &self.voting;
         let replica = self.options.name.as_str();
         let decided = self.decisions.standing.decided;
-        let notice = if !voting.has_said_hello {
+        let notice = if voting.hello_at.is_none() {
             Message::Hello { replica, process: voting.process }
         } else if let Some(process) = voting.rival {
             Message::Rival(process)
@@ -477,7 +472,7 @@ impl ServiceReplica {
 
     /// R-SEAM: whether a peer may have applied this call under an earlier release.
     fn may_end_old_store(&self, index: usize) -> bool {
-        self.calls[index].order < self.voting.hello_at
+        self.voting.hello_at.is_some_and(|hello| self.calls[index].order < hello)
             && self.position_of(index) <= self.decisions.standing.skipped + OLD_LEAD_MAX
     }
 

@@ -163,7 +163,7 @@ fn a_server_whose_replies_come_late_gets_no_request() {
     });
 }
 
-/// A server holds a query back during an epoch change. Here, the reader's first datagrams are lost instead.
+/// A server holds a query back during an epoch change. Here, the first replies are lost instead.
 #[test]
 fn a_late_first_answer_does_not_make_a_reader_wait_long_for_dead_servers() {
     passes(Setup::of(&[OFF; 5]), |cluster| {

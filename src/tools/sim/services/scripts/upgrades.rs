@@ -88,6 +88,14 @@ fn overtake_old_store(world: &mut World, kinds: &[Kind], ahead: usize) -> Result
     world.run_until("the first replica", |world| rows(world, 0) == kinds.len())
 }
 
+/// Resumes a replica, which must reach so many calls without a stop.
+fn expect_catch_up(world: &mut World, replica: usize, calls: usize) -> Result<(), Broken> {
+    resume(world, replica);
+    world.run_until("the replica to catch up", |world| rows(world, replica) == calls || has_stopped(world, replica))?;
+    hold!(!has_stopped(world, replica), "I53", "a sound replica stops: {:?}", world.replicas[replica].last_stop);
+    Ok(())
+}
+
 /// The first replica's votes double in size, so one of them covers the calls 9 to 16.
 #[test]
 fn a_store_that_ends_amid_a_decision_is_compared_from_its_first_new_call() {
@@ -106,12 +114,11 @@ fn a_store_that_ends_amid_a_decision_is_compared_from_its_first_new_call() {
 #[test]
 fn a_sound_store_goes_on_wherever_it_ends_amid_a_decision() {
     let mut kinds = [Kind::Sound; 20];
-    (kinds[6], kinds[12]) = (Kind::Unwanted, Kind::Malformed);
+    kinds[6] = Kind::Unwanted;
+    kinds[12] = Kind::Malformed;
     let go_on = |world: &mut World, ahead| {
         overtake_old_store(world, &kinds, ahead)?;
-        resume(world, 1);
-        world.run_until("the second replica", |world| rows(world, 1) == kinds.len() || has_stopped(world, 1))?;
-        hold!(!has_stopped(world, 1), "I53", "a sound replica stops: {:?}", world.replicas[1].last_stop);
+        expect_catch_up(world, 1, kinds.len())?;
         world.finish()
     };
     for ahead in 2..=kinds.len() {
@@ -151,9 +158,7 @@ fn an_old_store_goes_on_after_a_long_absence_between_its_skip_and_its_first_comm
         send(world, 100, &[OTHER])?;
         wait_ms(world, 70)?;
         assert!(call(world, Kind::Sound, &[OTHER])?.is_ok());
-        resume(world, 0);
-        world.run_until("the first replica", |world| rows(world, 0) == 2 || has_stopped(world, 0))?;
-        hold!(!has_stopped(world, 0), "I53", "a sound replica stops: {:?}", world.replicas[0].last_stop);
+        expect_catch_up(world, 0, 2)?;
         world.finish()
     });
 }
