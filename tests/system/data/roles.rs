@@ -1,8 +1,12 @@
 //! Services and observers at real servers: what is refused and how, who may give a role, and `ordain participant
 //! observe` (R-ROLES).
-use ordain::{Client, CursorId, CursorOptions, NodeId, Options, Place, SendError, Span, TxId};
+use std::time::Duration;
+
+use ordain::{Client, CursorId, CursorOptions, NodeId, Options, Place, Refusal, SendError, Span, TxId};
 use ordain_client::{Ask, Connector};
-use ordain_types::{OrderNo, Participants};
+use ordain_types::{Cause, OrderNo, Participants, RequestNo};
+use ordain_wire::client::RequestView;
+use ordain_wire::data::send::SendView;
 use ordain_wire::data::votes::{self, MAGIC};
 use ordain_wire::data::voting::{Answer, Entry, List, Message, VERDICT_MAX, VerdictsRead, Vote};
 
@@ -10,7 +14,7 @@ use crate::support::data::{connect, registry_at, servers};
 use crate::support::keys::expect;
 use crate::support::probes::wait_check;
 use crate::support::voting::{HELLO, say, sequence};
-use crate::support::{Cluster, STEADY};
+use crate::support::{Cluster, RawClient, Reply, STEADY, tx_id, wait_for};
 
 const TIMEOUT: Span = Span::secs(60);
 
@@ -98,6 +102,29 @@ fn a_role_needs_the_right_to_act_or_to_administer() {
     send(&mut seven, &[sequence(7).get()], &old_vote).unwrap();
     say(&mut seven, 7, HELLO).unwrap();
     assert!(matches!(send(&mut seven, &[sequence(7).get()], &old_vote), Err(SendError::Forbidden)));
+}
+
+/// Only a final refusal ends a request that its client has sent twice, as it does after any delay.
+#[test]
+fn the_refusal_of_an_old_vote_is_final_for_each_attempt() {
+    let cluster = Cluster::start_with(1, &[STEADY]);
+    say(&mut connect(&cluster, "local"), 7, HELLO).unwrap();
+    let to = cluster.client_address(1);
+    let mut client = RawClient::connect(&cluster, "local", to);
+    let (ids, old_vote) = (sequence(7).get().to_le_bytes(), [&MAGIC[..], &[1]].concat());
+    let participants = Participants::new(&ids);
+    let request = RequestView { request: RequestNo::new(1), tx: tx_id(1), depth: 0, retry: false, participants };
+    let datagram = client.seal(|body| SendView::new(request, &old_vote).put(body).unwrap());
+    let forbidden = Reply::Refused { why: Refusal::Malformed, is_final: true, detail: Cause::Forbidden.detail() };
+    // The first attempt is refused at its place in the order, and the second from the session's memory.
+    for _ in 0..2 {
+        let reply = wait_for("the ledger's refusal", || {
+            client.send(to, &datagram);
+            let reply = client.reply_within(1, Duration::from_secs(1));
+            reply.filter(|reply| !matches!(reply, Reply::Refused { why: Refusal::Overloaded, .. }))
+        });
+        assert_eq!(reply, forbidden);
+    }
 }
 
 #[test]

@@ -254,10 +254,11 @@ impl Outbox<Waiter> for Out {
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => {
                 self.metrics.write_forbidden.add(1);
-                // R-RIGHTS: the refusal applies only to the attempt in one datagram, because a later attempt may meet
-                // other rights. On the wire it has no delay, and carries the packet number in that field.
-                message.retry_after_us = self.forbidden_packet;
-                message.is_final = false;
+                // R-RIGHTS: this server's own refusal answers one datagram. On the wire it has no delay, and carries
+                // the packet number in that field. The ledger's refusal is final, and so holds for every attempt.
+                if !refused.is_final {
+                    message.retry_after_us = self.forbidden_packet;
+                }
             }
             Some(Cause::DataTooLong) => {
                 self.metrics.uploads_too_long.add(1);

@@ -231,10 +231,8 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         let why = why_forbidden(&self.ledger, &self.streams, &self.settings, new);
-        // Another server may have other rules, and may have admitted an earlier attempt.
-        let is_final = why == Cause::Forbidden.into() && self.quorum.peers().is_empty();
-        let retry_after = if is_final { None } else { Some(NO_DELAY) };
-        self.refuse(key, waiter, why, retry_after, out);
+        // The refusal is never final: another attempt may meet other rights, at another server or after a reload.
+        self.refuse(key, waiter, why, Some(NO_DELAY), out);
         true
     }
 

@@ -124,7 +124,7 @@ impl Checks {
             Refusal::SessionsFull => !refused.is_final && self.model.was_refused(&key, body.tx, why, 0),
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
             _ if Cause::of(why, refused.detail) == Some(Cause::DataTooLong) => may_be_too_long && !refused.is_final,
-            _ => may_be_forbidden && Cause::of(why, refused.detail) == Some(Cause::Forbidden),
+            _ => may_be_forbidden && Cause::of(why, refused.detail) == Some(Cause::Forbidden) && !refused.is_final,
         };
         hold!(has_cause, "refusals", "server {id} refuses {key:?} as {why} (final: {}) for no cause", refused.is_final);
         Ok(())
