@@ -6,7 +6,7 @@ use ordain_types::principal::principal_id;
 use ordain_types::{Incarnation, SessionId};
 use ordain_wire::anti_replay::Postmark;
 use ordain_wire::bulk::Extras;
-use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, ServerHead, begin_aegis};
+use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, ServerHead, begin_aegis, finish_aegis};
 use ordain_wire::{ClientEnvelope, ENVELOPE_LEN, Features, Notice, Opened, PeerEnvelope};
 
 const PAGE: &str = include_str!("../../docs/reference/wire.md");
@@ -81,7 +81,7 @@ fn a_datagram_between_servers_matches_the_vector() {
         WITH_NONCE,
         |buf, len| {
             let len = begin_aegis(buf, &envelope, Features::ENCRYPTS, Postmark::default(), len);
-            cipher.aegis().seal(&mut buf[..len], 0);
+            finish_aegis(cipher.aegis(), &mut buf[..len]);
             len
         },
         |datagram, plain| Some(cipher.open_peer(datagram, plain).ok()?.1),

@@ -44,9 +44,9 @@ impl Keys {
 
 #[cfg(feature = "aegis")]
 impl Keys {
-    /// Encrypts the messages of a datagram whose envelope is written, and fills in its nonce and tag. `salt` keeps
-    /// equal datagrams from looking equal.
-    pub fn seal(&self, datagram: &mut [u8], salt: u128) {
+    /// Encrypts the messages of a datagram whose envelope is written, and fills in its nonce and tag. `salt` is the
+    /// nonce of the MAC, so it must be new for each datagram.
+    pub(super) fn seal(&self, datagram: &mut [u8], salt: u128) {
         let (text, trailer) = datagram.split_at_mut(datagram.len() - NONCE_LEN - TAG_LEN);
         let nonce = self.nonce_for(text, &salt.to_le_bytes());
         let (envelope, messages) = text.split_at_mut(ENVELOPE_LEN);
@@ -62,7 +62,7 @@ impl Keys {
         if without_avx::is_needed() {
             return without_avx::mac(&self.nonces, salt, text);
         }
-        let mut mac = Aegis128LMac::<NONCE_LEN>::new_with_nonce(&self.nonces, salt);
+        let mut mac = Aegis128LMac::<NONCE_LEN>::new(&self.nonces, salt);
         mac.update(text);
         mac.finalize()
     }
@@ -86,10 +86,7 @@ impl Keys {
 #[cfg(not(feature = "aegis"))]
 impl Keys {
     /// Is never called, because such a build finds that nobody reads the cipher.
-    ///
-    /// # Panics
-    /// Always.
-    pub fn seal(&self, _: &mut [u8], _: u128) {
+    pub(super) fn seal(&self, _: &mut [u8], _: u128) {
         unreachable!("this build has no AEGIS");
     }
 

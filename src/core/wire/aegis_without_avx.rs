@@ -177,7 +177,7 @@ mod tests {
             let bytes: Vec<u8> = (0..len + len % 67).map(|_| random.u8(..)).collect();
             let (plain, associated) = bytes.split_at(len);
 
-            let mut reference = Aegis128LMac::<16>::new_with_nonce(&key, &nonce);
+            let mut reference = Aegis128LMac::<16>::new(&key, &nonce);
             reference.update(plain);
             assert_eq!(mac(&key, &nonce, plain), reference.finalize(), "{len} bytes");
 

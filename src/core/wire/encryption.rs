@@ -11,8 +11,8 @@
 //!
 //! **Between servers**, the key derives like a client's, but from the cluster key and `"ordain 2026 peer encryption"`.
 //! The nonce is bytes 4 to 7 of the envelope, then bytes 16 to 23 XOR bytes 24 to 31. The keys for AEGIS derive with
-//! `"ordain 2026 peer aegis"`, and its counter is zero. A datagram gets AEGIS if it has at least 384 bytes of messages
-//! and room for the nonce.
+//! `"ordain 2026 peer aegis"`, and that nonce, padded with zeros, serves as its counter. A datagram gets AEGIS if it has
+//! at least 384 bytes of messages and room for the nonce.
 //!
 //! **Why servers send no nonce.** Their envelope is unique already, and frames that were built before encryption was
 //! turned on must still fit a datagram.
@@ -123,7 +123,7 @@ pub fn is_aegis(datagram: &[u8]) -> bool {
     datagram.get(3).is_some_and(|kind| *kind > KIND_SERVER)
 }
 
-/// Writes the envelope of a datagram between servers that [`aegis::Keys::seal`] is yet to encrypt. Returns its length.
+/// Writes the envelope of a datagram between servers that [`finish_aegis`] is yet to encrypt. Returns its length.
 #[must_use]
 pub fn begin_aegis(
     buf: &mut [u8],
@@ -134,6 +134,14 @@ pub fn begin_aegis(
 ) -> usize {
     put_peer(buf, KIND_PEER + WITH_AEGIS, envelope, features, postmark);
     OVERHEAD + aegis::NONCE_LEN + len
+}
+
+/// Encrypts a datagram that [`begin_aegis`] has begun.
+#[inline]
+pub fn finish_aegis(keys: &aegis::Keys, datagram: &mut [u8]) {
+    let mut counter = [0; 16];
+    counter[..NONCE_LEN].copy_from_slice(&peer_nonce(datagram));
+    keys.seal(datagram, u128::from_le_bytes(counter));
 }
 
 /// Whether the client that sealed this opened datagram says that it can encrypt.

@@ -9,7 +9,7 @@ use ordain_protocol::transport::anti_replay::Marker;
 use ordain_types::{ServerId, ServerSet};
 use ordain_wire::auth::PeerKey;
 use ordain_wire::bulk::AES_BODY_MIN;
-use ordain_wire::encryption::{Cipher, Encryption, begin_aegis, is_aegis};
+use ordain_wire::encryption::{Cipher, Encryption, begin_aegis, finish_aegis, is_aegis};
 use ordain_wire::{Features, aegis};
 
 use super::ClockView;
@@ -90,7 +90,6 @@ impl Sealer {
 #[inline]
 pub(crate) fn finish(keys: Option<&aegis::Keys>, datagram: &mut [u8]) {
     if is_aegis(datagram) {
-        // The envelope's packet number already makes each datagram differ.
-        keys.expect("only a server that encrypts begins one").seal(datagram, 0);
+        finish_aegis(keys.expect("only a server that encrypts begins one"), datagram);
     }
 }
