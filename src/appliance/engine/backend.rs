@@ -161,6 +161,10 @@ pub trait Io {
         None
     }
 
+    /// Reports that even the shortest datagrams may not be reaching `to`. If the kernel may not know that path's MTU,
+    /// the socket allows fragments for a while.
+    fn suspect_path(&mut self, _socket: SocketId, _to: SocketAddr) {}
+
     /// The longest payload that can be sent or received.
     fn payload_max(&self) -> usize;
 }
@@ -230,6 +234,7 @@ impl Io for Box<dyn Backend> {
         fn hurry(&mut;);
         fn source(&; socket: SocketId) -> Option<IpAddr>;
         fn narrow_path(&mut; sockets: u64) -> Option<(SocketAddr, usize)>;
+        fn suspect_path(&mut; socket: SocketId, to: SocketAddr);
         fn payload_max(&;) -> usize;
     }
 }

@@ -2,10 +2,11 @@
 use std::net::SocketAddr;
 
 use ordain::{Ask, Client, Identity, NodeId, Options, Span};
+use serde_json::Value;
 
 use crate::support::network::run;
 use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, router};
-use crate::support::{Cluster, ordain, tx_id, wait_for, wait_until};
+use crate::support::{Cluster, ordain, printed, tx_id, wait_for, wait_until};
 
 fn ipv4(n: u8) -> String {
     format!("10.8.{n}.2")
@@ -143,4 +144,25 @@ fn clients_whose_path_carries_less_than_the_least_payload_get_fragments() {
         net.assert_serves(CLIENT, &ordain);
         net.wait_well(CLIENT);
     });
+}
+
+/// The hosts' kernels record no path MTU below 1,280 bytes, so they refuse nothing, and the router must fragment.
+#[ignore = "long"]
+#[test]
+fn a_path_narrower_than_the_kernel_believes_gets_fragments_in_both_directions() {
+    for settings in [&[][..], &["engine.path=af_xdp"]] {
+        on_routed(|net| {
+            for n in HOSTS {
+                net.sh(n, "echo 1280 >/proc/sys/net/ipv4/route/min_pmtu");
+                router(&format!("ip route add 10.8.{n}.2 dev v{n} mtu lock 576"));
+            }
+            let _cluster = net.start(ipv4, settings);
+            let data = "x".repeat(1_000);
+            printed(&mut net.client(CLIENT, ordain(), &format!("order --participants 1 --timeout 30s --data {data}")));
+            let load = "load --json --rate 20 --duration 1s --warmup 0s --timeout 30s --data-bytes 1000";
+            let report: Value = serde_json::from_str(&printed(&mut net.client(CLIENT, ordain(), load))).unwrap();
+            assert!(report["unanswered"] == 0 && report["ordered"].as_u64() > Some(0), "{report}");
+            net.assert_serves(CLIENT, &ordain);
+        });
+    }
 }

@@ -37,6 +37,8 @@ pub(crate) struct Port {
     pub(crate) locals: LocalAddresses,
     /// The kernel's drop counter as last seen; it wraps.
     drops_seen: u32,
+    /// See [`Sockets::suspect_path`].
+    check_mtu_at: LocalTime,
 }
 
 impl Port {
@@ -60,7 +62,7 @@ pub(crate) struct Sockets {
     pub(crate) sends: Outbox,
     low_mtus: Vec<LowMtu>,
     /// The sockets that allow fragments for a while, as a bit mask of indexes, and until when.
-    fragmenting: u64,
+    pub(crate) fragmenting: u64,
     fragmenting_until: LocalTime,
     pub(crate) counters: Counters,
 }
@@ -72,6 +74,7 @@ impl Sockets {
             locals: LocalAddresses::new(socket.local().ip().is_unspecified()),
             spare: ServerSpare::default(),
             drops_seen: 0,
+            check_mtu_at: LocalTime::default(),
             socket,
         };
         Ok(Self {
@@ -221,6 +224,10 @@ macro_rules! io_by_sockets {
 
             fn narrow_path(&mut self, sockets: u64) -> Option<(std::net::SocketAddr, usize)> {
                 self.sockets.next_low_mtu(sockets)
+            }
+
+            fn suspect_path(&mut self, socket: $crate::backend::SocketId, to: std::net::SocketAddr) {
+                self.sockets.suspect_path(socket.index(), to);
             }
 
             fn payload_max(&self) -> usize {

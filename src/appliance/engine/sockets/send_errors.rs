@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 
 use ordain_os::clock;
 use ordain_os::net::offload::{self, SEGMENTS_MAX};
+use ordain_os::net::portable;
 use ordain_os::net::spare::Unsent;
 use ordain_os::route::{self, Fragments};
 use ordain_types::Span;
@@ -81,23 +82,21 @@ impl Sockets {
 
     /// Sends refused datagrams again in fragments, and reports the path's MTU if that is too low for them.
     fn resend_in_fragments(&mut self, sent: Sent) {
-        let Self { ports, sends, low_mtus, fragmenting, fragmenting_until, .. } = self;
-        let port = &mut ports[usize::from(sent.socket)];
-        let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
+        let Some((_, to, _)) = self.sends.batch(sent.batch) else { return };
         // The path explains the refusal only if it carries less than was sent.
         if let Some(payload_max) = route::path_payload_max(to)
             && payload_max < usize::from(sent.segment)
         {
-            if low_mtus.len() < REPORTS_MAX {
-                low_mtus.push(super::LowMtu { socket: sent.socket, to, payload_max });
+            if self.low_mtus.len() < REPORTS_MAX {
+                self.low_mtus.push(super::LowMtu { socket: sent.socket, to, payload_max });
             }
             if payload_max < PAYLOAD_MIN {
-                // The sender cannot adapt to so low an MTU, so the kernel fragments for a while.
-                port.socket.set_fragments(Fragments::Allowed);
-                *fragmenting |= 1 << sent.socket;
-                *fragmenting_until = clock::monotonic().plus(FRAGMENT_FOR);
+                // The sender cannot adapt to so low an MTU.
+                self.start_fragmenting(sent.socket.into());
             }
         }
+        let port = &mut self.ports[usize::from(sent.socket)];
+        let Some((source, to, datagrams)) = self.sends.batch(sent.batch) else { return };
         // A datagram that fails again is lost, and its receiver asks for it again.
         let _ = port.socket.send_in_fragments_with(&mut port.spare, source, to, datagrams);
     }
@@ -111,6 +110,26 @@ impl Sockets {
         let index = self.low_mtus.iter().position(|report| sockets & (1 << report.socket) != 0)?;
         let report = self.low_mtus.swap_remove(index);
         Some((report.to, report.payload_max))
+    }
+
+    /// See [`Io::suspect_path`](crate::backend::Io::suspect_path).
+    #[cold]
+    pub(crate) fn suspect_path(&mut self, socket: usize, to: SocketAddr) {
+        let now = clock::monotonic();
+        let Some(port) = self.ports.get_mut(socket) else { return };
+        if port.socket.fragments() != Fragments::LastResort || now < port.check_mtu_at {
+            return;
+        }
+        port.check_mtu_at = now.plus(portable::MTU_CHECK_PAUSE);
+        if portable::is_at_mtu_floor(to) {
+            self.start_fragmenting(socket);
+        }
+    }
+
+    fn start_fragmenting(&mut self, socket: usize) {
+        self.ports[socket].socket.set_fragments(Fragments::Allowed);
+        self.fragmenting |= 1 << socket;
+        self.fragmenting_until = clock::monotonic().plus(FRAGMENT_FOR);
     }
 
     fn stop_fragmenting(&mut self) {

@@ -56,6 +56,11 @@ impl Uring {
         self.sockets.sends.has_pending()
     }
 
+    /// The sockets that allow fragments for a while, as a bit mask of indexes.
+    pub(crate) const fn fragmenting(&self) -> u64 {
+        self.sockets.fragmenting
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.sockets.sends.is_full()
     }

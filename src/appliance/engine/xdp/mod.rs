@@ -40,6 +40,7 @@ use std::os::fd::AsRawFd as _;
 
 use ordain_os::clock;
 use ordain_os::net::Drops;
+use ordain_os::net::portable::may_be_mtu_floor;
 use ordain_types::{LocalTime, Span, Timestamp};
 
 pub(super) use self::attach::{attach, find_device};
@@ -143,11 +144,16 @@ impl Xdp {
         let mut sent = 0;
         let mut kicked = Kicked::default();
         neighbours.take_answers();
+        let fragmenting = self.uring.fragmenting();
         self.uring.divert(BULK, |socket, source, to, data| {
             let Some((port, sender)) = &mut senders[socket.index()] else { return false };
             let Some(hop) = neighbours.next_hop(now, source, to) else { return false };
             if packet::len(to, data) > FRAME.min(packet::ETHERNET + hop.mtu) {
                 // The stack refuses it, which tells its sender the path's MTU, or fragments it.
+                return false;
+            }
+            if fragmenting & (1 << socket.index()) != 0 && may_be_mtu_floor(to, hop.mtu) {
+                // Our frames forbid fragments, which this path may need.
                 return false;
             }
             let is_sent = sender.push(&mut kicked, |frame| packet::write(frame, hop, *port, to, data));
@@ -212,6 +218,10 @@ impl Io for Xdp {
 
     fn narrow_path(&mut self, sockets: u64) -> Option<(SocketAddr, usize)> {
         self.uring.narrow_path(sockets)
+    }
+
+    fn suspect_path(&mut self, socket: SocketId, to: SocketAddr) {
+        self.uring.suspect_path(socket, to);
     }
 
     fn payload_max(&self) -> usize {

@@ -49,7 +49,7 @@ use ordain_wire::history::Landmark;
 use ordain_wire::status::{Look, STATE_HEAD_LEN};
 use ordain_wire::stop::StopWord;
 use ordain_wire::timing::Timing;
-use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, Full, OVERHEAD, PAYLOAD_MAX, body_max};
+use ordain_wire::{BodyWriter, ClientEnvelope, DropReason, Full, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 
 use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
@@ -216,6 +216,8 @@ pub struct Ingress {
     about: About,
     /// A client that reports that longer datagrams do not reach it, and when it first reported that.
     narrow_path_client: Option<(SocketAddr, LocalTime)>,
+    /// The last client that has asked for the shortest replies in this turn. They may still be too long for its path.
+    suspect: Option<Reply>,
     looks: Vec<(Reply, Look)>,
     /// Buffers for one status reply and for its metrics.
     status_reply: Box<[u8]>,
@@ -263,6 +265,7 @@ impl Ingress {
             secret: RandomState::new().hash_one(0),
             about: setup.about,
             narrow_path_client: None,
+            suspect: None,
             looks: Vec::with_capacity(LOOKS_MAX),
             status_reply: vec![0; PAYLOAD_MAX].into(),
             status_metrics: vec![0; PAYLOAD_MAX].into(),
@@ -328,6 +331,9 @@ impl Ingress {
             usage::note_old(envelope.principal, self.now, &self.metrics);
         }
         let limit = Some(from.room).filter(|limit| *limit > 0);
+        if usize::from(from.room) == PAYLOAD_MIN {
+            self.suspect = Some(from);
+        }
         let Ok(mut messages) = parse_to_server(body, envelope.session) else {
             self.metrics.client_dropped[DropReason::Malformed.index()].add(1);
             self.deny(from, "it sends messages that this server cannot read; use a client of the servers' release");
@@ -747,6 +753,9 @@ impl Role for Ingress {
             self.path_mtus.note(client.ip(), bytes, now.local);
         }
         let read = self.read_backlog();
+        if let Some(client) = self.suspect.take() {
+            io.suspect_path(client.socket.into(), client.address);
+        }
         self.requests.flush();
         self.queries.flush();
         let mut sent = self.send_challenges(io);

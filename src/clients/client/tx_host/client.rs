@@ -673,6 +673,9 @@ impl Client {
             self.gather_datagrams(now);
             let Self { machine, cluster, socket, out, send_at, counters, names, refused_sends, .. } = self;
             let Some(destination) = out.destination() else { return };
+            if machine.take_fallback() {
+                socket.suspect_paths(&cluster.servers, now);
+            }
             let mut sent = Ok(());
             // A datagram that fails is lost, and its requests are retried.
             let socket_had_room = out.send(socket.plain(), |error, to, datagram| {

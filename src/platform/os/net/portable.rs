@@ -19,6 +19,7 @@ use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::sys::socket::{SetSockOpt, getsockopt, setsockopt, sockopt};
+use ordain_types::{LocalTime, Span};
 
 #[cfg(target_os = "linux")]
 use super::spare::{ClientSpares, Unsent, is_full};
@@ -157,6 +158,7 @@ impl AsFd for Udp {
 pub struct ClientSocket {
     socket: Udp,
     receive_bytes: usize,
+    check_mtu_at: LocalTime,
     #[cfg(target_os = "linux")]
     discovery: Option<MtuDiscovery>,
 }
@@ -180,6 +182,7 @@ impl ClientSocket {
         Ok(Self {
             socket,
             receive_bytes,
+            check_mtu_at: LocalTime::default(),
             #[cfg(target_os = "linux")]
             discovery,
         })
@@ -197,6 +200,23 @@ impl ClientSocket {
         self.receive_bytes
     }
 
+    /// For a client whose shortest datagrams go unanswered: allows fragments if the kernel may not know the MTU of a
+    /// path to `servers`. That lasts until the next call of [`Self::send_in_fragments`].
+    #[cold]
+    pub fn suspect_paths(&mut self, servers: &[SocketAddr], now: LocalTime) {
+        if now < self.check_mtu_at {
+            return;
+        }
+        self.check_mtu_at = now.plus(MTU_CHECK_PAUSE);
+        if servers.iter().copied().any(is_at_mtu_floor) {
+            // If this fails, it is tried again after the pause.
+            #[cfg(target_os = "linux")]
+            if let (Kind::Real(real), Some(discovery)) = (&self.socket.kind, self.discovery) {
+                let _ = discovery.set(real, Fragments::Allowed);
+            }
+        }
+    }
+
     /// Sends a datagram that the system has [refused as too long](is_too_long), in IP fragments.
     pub fn send_in_fragments(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         #[cfg(target_os = "linux")]
@@ -208,6 +228,26 @@ impl ClientSocket {
         }
         self.socket.send_to(datagram, to).map(drop)
     }
+}
+
+/// Linux records no IPv4 path MTU below a floor: `net.ipv4.route.min_pmtu`, but on some kernels this many bytes.
+const MTU_FLOOR: usize = 1_280;
+/// Asking for a path's MTU takes four system calls, so a socket's owner does it at most this often.
+pub const MTU_CHECK_PAUSE: Span = Span::secs(1);
+
+/// Whether the path to `to` may be narrower than the kernel's figure `mtu`.
+///
+/// On such a path the kernel refuses nothing that is too long, and a router drops it unless it may be fragmented.
+#[must_use]
+pub const fn may_be_mtu_floor(to: SocketAddr, mtu: usize) -> bool {
+    to.is_ipv4() && mtu <= MTU_FLOOR
+}
+
+/// [`may_be_mtu_floor`], with the figure that the kernel has now.
+#[must_use]
+pub fn is_at_mtu_floor(to: SocketAddr) -> bool {
+    const IPV4_AND_UDP_HEADERS: usize = 28;
+    path_payload_max(to).is_some_and(|payload| may_be_mtu_floor(to, payload + IPV4_AND_UDP_HEADERS))
 }
 
 /// Whether a send failed because the datagram exceeds the path MTU.

@@ -717,6 +717,11 @@ impl Generator {
         if has_narrow_path {
             plan.cluster.measure_paths(machine);
         }
+        if machine.take_fallback() {
+            for (socket, server) in (0..).map(SocketId::new).zip(&plan.cluster.servers) {
+                backend.suspect_path(socket, *server);
+            }
+        }
         let mut send = |server: ServerId, is_alone: bool, fill: &mut dyn FnMut(&mut [u8]) -> usize| {
             let address = names.route(&mut plan.cluster, server, now);
             let socket = SocketId::new(u16::from(server.byte()));

@@ -118,6 +118,8 @@ pub struct Machine {
     lookups: Lookups,
     /// How many requests are [`Lateness::Unknown`](super::in_flight::Lateness).
     unknown_count: usize,
+    /// See [`Machine::take_fallback`].
+    has_fallen_back: bool,
     /// See [`Machine::take_left_at_gap`].
     left_at_gap: Option<TxId>,
     /// See [`Machine::next_late_call`]. A call is added only once.
@@ -217,6 +219,7 @@ impl Machine {
             open_refused: None,
             lookups: Lookups::default(),
             unknown_count: 0,
+            has_fallen_back: false,
             left_at_gap: None,
             late_calls: Vec::new(),
             refusals: [None; SERVERS_MAX],

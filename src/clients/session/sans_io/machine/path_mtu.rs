@@ -53,6 +53,12 @@ impl Machine {
         self.paths[server.index()].ceiling = Some((bytes, now.plus(CEILING_TTL)));
     }
 
+    /// Whether a datagram has been held to the smallest size since the last call. If the path is narrower still, only
+    /// IP fragments can cross it.
+    pub const fn take_fallback(&mut self) -> bool {
+        std::mem::replace(&mut self.has_fallen_back, false)
+    }
+
     /// Whether to send the next datagram to this server without coalescing. A path that loses long datagrams also loses
     /// coalesced ones.
     #[must_use]

@@ -140,6 +140,7 @@ impl Machine {
             Cargo::Lookups => true,
             Cargo::Pieces => self.upload_needs_smallest(server),
         };
+        self.has_fallen_back |= needs_smallest;
         let usual = self.paths[server.index()].limit(now).min(payload_max);
         let reply_limit = if needs_smallest { PAYLOAD_MIN } else { usual };
         // Acknowledged pieces are repaired one by one, so the probes have time to find the size for them.
