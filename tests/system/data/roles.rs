@@ -111,7 +111,8 @@ fn the_refusal_of_an_old_vote_is_final_for_each_attempt() {
     say(&mut connect(&cluster, "local"), 7, HELLO).unwrap();
     let to = cluster.client_address(1);
     let mut client = RawClient::connect(&cluster, "local", to);
-    let (ids, old_vote) = (sequence(7).get().to_le_bytes(), [&MAGIC[..], &[1]].concat());
+    let old_vote = [&MAGIC[..], &[1]].concat();
+    let ids = sequence(7).get().to_le_bytes();
     let participants = Participants::new(&ids);
     let request = RequestView { request: RequestNo::new(1), tx: tx_id(1), depth: 0, retry: false, participants };
     let datagram = client.seal(|body| SendView::new(request, &old_vote).put(body).unwrap());
